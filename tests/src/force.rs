@@ -5,8 +5,8 @@ use std::{mem::offset_of, path::Path};
 
 use anyhow::{Context, Result};
 use aya::maps::{Array, Map, MapData};
-use baton_cluster::ids::{Epoch, Nanos};
 use baton_ebpf::layout::{Control, GateGroup, LAYOUT_VERSION, ROLE_OWNER, gate_word};
+use baton_types::ids::{Epoch, Nanos};
 
 use crate::{
     baton::{Baton, CLUSTER},

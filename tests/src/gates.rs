@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs};
 
 use anyhow::{Context, Result};
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_host::clock;
 use baton_kernel::{GateCounters, inspect::Inspector};
+use baton_types::{gate::GateRole, ids::VoterId};
 
 use crate::{
     baton::{Baton, CLUSTER, configuration_file},

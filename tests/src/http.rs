@@ -12,8 +12,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 use crate::netns::NetNs;
 

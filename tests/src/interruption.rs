@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 use crate::{
     load::{at_vips, idle::IdleConnections, session::HttpSession},

@@ -1,6 +1,6 @@
 //! Computes how long two holders held the same thing, from closed intervals on one clock.
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// A closed interval in which a holder was observed to hold something, such as a VIP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -19,8 +19,8 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use rustix::{
     buffer::spare_capacity,
     event::{

@@ -5,8 +5,8 @@
 use std::{fmt::Display, sync::Once, thread, time::Duration};
 
 use anyhow::{Result, anyhow};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 use crate::{
     evidence, gates,

@@ -1,6 +1,6 @@
 //! The median and the maximum of a set of measured times.
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 use serde::Serialize;
 
 /// The median and the maximum, in milliseconds.

@@ -11,8 +11,8 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
 use crate::{realtime, safety};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 use crate::{overlap::Tenure, process::Proc, topology::Lab, vm::cluster::Cluster};
 

@@ -4,8 +4,8 @@
 use std::{str::FromStr, thread, time::Duration};
 
 use anyhow::{Context, Result, anyhow};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 use crate::{

@@ -9,10 +9,6 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::{
-    entry::Writer,
-    ids::{GroupId, VoterId},
-};
 use baton_config::{self as config, ClusterKey};
 use baton_lab::{
     ceph::{Ceph, USER},
@@ -22,7 +18,9 @@ use baton_lab::{
     topology::{Lab, Machine, Spec},
     wait,
 };
+use baton_protocol::entry::Writer;
 use baton_resources::fencing::{self, Target, device::PowerControl, fence_all, watchdog::Watchdog};
+use baton_types::ids::{GroupId, VoterId};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE: &str = "rbd/db";

@@ -12,10 +12,6 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use baton_cluster::{
-    entry::Writer,
-    ids::{GroupId, VoterId},
-};
 use baton_config::{self as config, ClusterKey, Config};
 use baton_lab::{
     ipmi::{Bmc, PASSWORD},
@@ -24,12 +20,14 @@ use baton_lab::{
     scene::Scene,
     topology::{Lab, Spec},
 };
+use baton_protocol::entry::Writer;
 use baton_resources::fencing::{
     self, Target,
     device::{DeviceError, Devices, Fenced, Power, PowerControl},
     fence_all,
     watchdog::Watchdog,
 };
+use baton_types::ids::{GroupId, VoterId};
 
 const LB1: VoterId = VoterId(1);
 

@@ -15,8 +15,8 @@ fn packages(which: &[&str]) -> BTreeSet<String> {
 fn the_shipped_binary_cannot_disable_safety_rules() {
     let has_mutations = |selection: &[&str]| {
         let built = packages(&[&["--edges", "normal,build"], selection].concat());
-        let core = built.iter().find(|line| line.starts_with("baton-cluster ")).expect("the core is built");
-        core.ends_with("mutations")
+        let protocol = built.iter().find(|line| line.starts_with("baton-protocol ")).expect("the crate is built");
+        protocol.ends_with("mutations")
     };
     assert!(has_mutations(&["--package", "baton-simulation"]), "this test no longer detects the feature");
     assert!(!has_mutations(&["--package", "baton"]));

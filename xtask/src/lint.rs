@@ -11,6 +11,9 @@ use crate::{
     setup, site,
 };
 
+const USERS_OF_CORE: [&str; 6] =
+    ["baton", "baton-bench", "baton-cluster", "baton-node", "baton-serving", "baton-simulation"];
+
 pub fn execute() -> Result<()> {
     setup::ensure_for_lints()?;
     run_all()
@@ -29,12 +32,16 @@ pub fn run_all() -> Result<()> {
     bpf::check()
 }
 
-/// Checks that a change to a rule of the core does not recompile the resources, or any crate below them.
+/// Checks that a change to a rule of the core recompiles only the crates that run it.
 fn independent_of_core() -> Result<()> {
-    let tree = cargo("tree").args(["--package", "baton-resources", "--prefix", "none"]).output()?;
+    let tree = cargo("tree --workspace --invert baton-cluster --prefix none").output()?;
     ensure!(tree.status.success(), "cannot list the dependencies: {}", String::from_utf8_lossy(&tree.stderr));
-    let uses_core = String::from_utf8_lossy(&tree.stdout).lines().any(|line| line.starts_with("baton-cluster "));
-    ensure!(!uses_core, "baton-resources depends on baton-cluster; move the shared types to baton-types");
+    for name in String::from_utf8_lossy(&tree.stdout).lines().filter_map(|line| line.split(' ').next()) {
+        ensure!(
+            USERS_OF_CORE.contains(&name),
+            "{name} depends on baton-cluster; move the shared types to baton-protocol or baton-types"
+        );
+    }
     Ok(())
 }
 

@@ -12,8 +12,8 @@ use super::{
     risks::Outcome,
     status::StatusReport,
 };
-use baton_cluster::entry::Cause;
 use baton_config::AlertKind;
+use baton_protocol::entry::Cause;
 use baton_telemetry::{
     event::Event,
     notice::NoticeKind,

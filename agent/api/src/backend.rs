@@ -9,17 +9,19 @@ use super::{
     resource_request::{CommandIdentity, ResourceRequest},
     status::{NodeRun, StatusReport},
 };
-use baton_cluster::{
-    entry::{Attribute, RevisionEntry},
-    ids::{CommandId, GroupId, Nanos, VoterId},
-    message::AdminRequest,
-    storage_requests::StorageRequest,
-};
 use baton_config::Config;
+use baton_protocol::{
+    entry::{Attribute, RevisionEntry},
+    request::AdminRequest,
+};
 use baton_resources::ocf::peers::Peers;
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::{
     event::Event, history::History, metrics::MetricsSnapshot, notice::Notice, recorder::MoveRequest,
+};
+use baton_types::{
+    ids::{CommandId, GroupId, Nanos, VoterId},
+    storage::StorageRequest,
 };
 
 /// The running agent, as seen by its servers.

@@ -13,13 +13,11 @@ use super::{
     remedy::{self, Remedy},
     status::{GroupStatus, Liveness, StatusReport},
 };
-use baton_cluster::{
-    ids::{Epoch, GroupId, VoterId},
-    placement::{Ineligibility, PlacementReason, obstacles_to_move, plan, text},
-};
 use baton_config::{ClusterConfig, Group, duration};
 use baton_host::supervisor::Supervisor;
+use baton_placement::{Ineligibility, PlacementReason, obstacles_to_move, plan, text};
 use baton_telemetry::record::describe_cause;
+use baton_types::ids::{Epoch, GroupId, VoterId};
 
 #[cfg(test)]
 mod tests;

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::status::*;
-use baton_cluster::{
+use baton_config::{ClusterConfig, Group, OnConflict, Voter};
+use baton_placement::Constraints;
+use baton_telemetry::run::{GroupRun, ResourceState, RunState};
+use baton_types::{
     ids::{GroupId, Role, VoterId},
-    placement::Constraints,
-    settings::FAILBACK_AFTER,
+    placement::FAILBACK_AFTER,
     timing::Timing,
 };
-use baton_config::{ClusterConfig, Group, OnConflict, Voter};
-use baton_telemetry::run::{GroupRun, ResourceState, RunState};
 
 /// Returns a group that may run on both nodes.
 pub fn group(name: &str) -> Group {
@@ -157,7 +157,7 @@ pub fn healthy() -> StatusReport {
             owner: Some("v1".into()),
             epoch: 1,
             cause: None,
-            reason: baton_cluster::entry::MoveReason::Unspecified,
+            reason: baton_protocol::entry::MoveReason::Unspecified,
             moving_to: None,
             draining_on: None,
             last_move: None,

@@ -4,11 +4,10 @@ use crate::{
     plan_input::{ConfigSource, world},
     status::StatusReport,
 };
-use baton_cluster::{
-    ids::{GroupId, VoterId},
-    placement::{self, PlanInput, input::PinReason},
-};
 use baton_config::ClusterConfig;
+use baton_placement as placement;
+use baton_placement::{PlanInput, input::PinReason};
+use baton_types::ids::{GroupId, VoterId};
 
 /// What would become of a group after an operator has moved it.
 #[derive(Debug, PartialEq, Eq)]

@@ -26,10 +26,8 @@ use crate::{
     risks::Outcome,
     status::{GroupStatus, StatusReport},
 };
-pub use baton_cluster::{
-    health::{ProblemKind, Severity, Subject},
-    service::Service as GroupState,
-};
+pub use baton_protocol::service::Service as GroupState;
+pub use baton_types::health::{ProblemKind, Severity, Subject};
 
 /// The number of groups that the summary lists by name.
 const LISTED_MAX: usize = 3;

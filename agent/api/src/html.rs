@@ -2,9 +2,9 @@
 
 use std::fmt::{Display, Write as _};
 
-use baton_cluster::ids::Nanos;
 use baton_config::duration::{brief, rough};
 use baton_host::secrets;
+use baton_types::ids::Nanos;
 
 /// An HTML fragment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -24,12 +24,12 @@ use tokio::{net::TcpListener, time::timeout};
 
 use self::{limit::LimitedListener, page_cache::PageCache};
 use crate::{Backend, RequestError};
-use baton_cluster::ids::GroupId;
 use baton_host::{
     secrets,
     workers::{self, Requests},
 };
 use baton_telemetry::metrics::{self, Format};
+use baton_types::ids::GroupId;
 
 /// The maximum number of concurrent connections. Open status pages have a lower limit, which leaves
 /// capacity for other clients.

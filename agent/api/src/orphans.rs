@@ -99,7 +99,7 @@ command = ["/bin/sleep", "9"]
             load(&file, Some("lb1"), baton_resources::parsers()).unwrap().config
         };
         let run = |state| {
-            let group = config("", "").shared.groups.remove(&baton_cluster::ids::GroupId::new("db")).unwrap();
+            let group = config("", "").shared.groups.remove(&baton_types::ids::GroupId::new("db")).unwrap();
             let resources = group.resources.iter().map(|resource| ResourceState {
                 name: resource.name.clone(),
                 kind: resource.kind.name().to_owned(),

@@ -3,15 +3,12 @@
 use std::collections::BTreeMap;
 
 use super::status::{GroupStatus, Liveness, StatusReport, VoterStatus};
-use baton_cluster::{
-    health::eligibility::MemberFacts,
-    ids::{Role, VoterId},
-    placement::{
-        Ineligibility, PlanInput,
-        input::{Failback, Group, Node, PinReason},
-    },
-};
 use baton_config::{self as config, ClusterConfig, Voter};
+use baton_placement::{
+    Ineligibility, MemberFacts, PlanInput,
+    input::{Failback, Group, Node, PinReason},
+};
+use baton_types::ids::{Role, VoterId};
 
 /// The source of the configuration that a plan is computed for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

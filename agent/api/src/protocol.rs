@@ -9,13 +9,11 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{explain::Explanation, status::StatusReport};
-use baton_cluster::{
-    entry::RevisionEntry,
-    ids::{CommandId, Nanos, VoterId},
-};
+use baton_protocol::entry::RevisionEntry;
 use baton_resources::{ReplicaOperation, ocf::peers::Peers};
 use baton_rollout::protocol::{MemberReply, MemberRequest, Record};
 use baton_telemetry::event::Event;
+use baton_types::ids::{CommandId, Nanos, VoterId};
 
 /// The maximum size of a request, including its newline.
 pub const REQUEST_BYTES_MAX: usize = 4096;

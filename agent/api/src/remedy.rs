@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::placement::Ineligibility;
 use baton_host::supervisor::Supervisor;
+use baton_placement::Ineligibility;
 
 /// A suggested command.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::{CommandId, GroupId, Index, VoterId};
 use baton_resources::{ReloadStep, ReplicaOperation};
+use baton_types::ids::{CommandId, GroupId, Index, VoterId};
 
 /// Lets a node recognize that a request belongs to a command that it has already executed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

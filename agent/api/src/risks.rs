@@ -18,12 +18,12 @@ use super::{
     remedy,
     status::{LinkStatus, Liveness, StatusReport, VoterStatus},
 };
-use baton_cluster::{
+use baton_config::{ClusterConfig, Fence};
+use baton_placement::{Ineligibility, PlacementReason, input::PinReason, plan};
+use baton_types::{
     health::{Condition, Subject, catalog},
     ids::{GroupId, Role, VoterId},
-    placement::{Ineligibility, PlacementReason, input::PinReason, plan},
 };
-use baton_config::{ClusterConfig, Fence};
 
 #[cfg(test)]
 mod tests;

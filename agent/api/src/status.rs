@@ -23,11 +23,12 @@ pub use self::{
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };
 use crate::{health::Problem, risks::Risk};
-use baton_cluster::{
-    health::{Condition, quorum::Quorum},
+use baton_migration::MigrationStatus;
+use baton_protocol::quorum::Quorum;
+use baton_types::{
+    health::Condition,
     ids::{Incarnation, Index, Nanos, Role, VoterId},
 };
-use baton_migration::MigrationStatus;
 
 /// In clusters with more groups, an overview shows only the resources of the local node.
 const QUERIED_GROUPS_MAX: usize = 16;
@@ -116,7 +117,7 @@ impl StatusReport {
     /// Describes what the last move of a group to its owner has skipped.
     pub fn skipped_preparations(&self, group: &str) -> Option<&str> {
         let owner = self.group(group)?.owner.as_ref()?;
-        let mut notes = self.conditions.iter().filter(|it| it.is(&baton_cluster::health::catalog::PREPARATION_SKIPPED));
+        let mut notes = self.conditions.iter().filter(|it| it.is(&baton_types::health::catalog::PREPARATION_SKIPPED));
         notes.find(|it| it.subject.group() == Some(group) && it.is_on(owner)).map(|it| it.cause.as_str())
     }
 

@@ -4,12 +4,12 @@
 //! Raft log entry that changed the owner.
 
 use super::html::Html;
-use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     record::{FailoverRecord, PhaseName},
     timeline::{Bar, Stage, ticks},
     timestamp,
 };
+use baton_types::ids::Nanos;
 
 /// Dimensions, in pixels.
 const WIDTH: usize = 1_000;

@@ -28,15 +28,17 @@ use thiserror::Error;
 
 use self::clock_gain::MinLeadWindow;
 pub use self::state::HeartbeatState;
-use baton_cluster::{
-    adaptation::{Contact, Meter},
-    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
-    pair::{LeaseLimit, acknowledgment_due},
-    timing::Timing,
-};
 use baton_ebpf::wire;
 use baton_host::{clock, realtime, workers};
 use baton_kernel::{HeartbeatFields, PeerView, Tables};
+use baton_protocol::{
+    adaptation::{Contact, Meter},
+    pair::{LeaseLimit, acknowledgment_due},
+};
+use baton_types::{
+    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    timing::Timing,
+};
 
 pub use self::socket::{PeerSocket, bind, open_sockets};
 

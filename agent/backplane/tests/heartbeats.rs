@@ -9,10 +9,6 @@ use std::{
 };
 
 use baton_backplane::responder::Responder;
-use baton_cluster::{
-    command::{Electorate, GateRole},
-    ids::{Incarnation, VoterId},
-};
 use baton_host::clock;
 use baton_kernel::{
     self as kernel, Chain, HeartbeatFields, Hook, Interface, Kernel, KernelConfig, KernelError, LinkConfig, LinkHook,
@@ -21,6 +17,10 @@ use baton_kernel::{
 use baton_testbed::bpf::{
     self as support, OWNER, PORT, config, echo,
     namespace::{BpfMount, Namespace, wait_until},
+};
+use baton_types::{
+    gate::{Electorate, GateRole},
+    ids::{Incarnation, VoterId},
 };
 
 use rustix::mount::{UnmountFlags, mount_bind, unmount};

@@ -7,9 +7,9 @@ use super::{
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
-use baton_cluster::ids::Nanos;
 use baton_config::duration;
 use baton_telemetry::timestamp;
+use baton_types::ids::Nanos;
 
 /// Arguments of `baton ban`.
 #[derive(Debug, clap::Args)]

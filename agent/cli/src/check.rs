@@ -11,13 +11,13 @@ use super::{
     exit::{CliError, Exit, stderr_has_color},
     leftovers,
 };
-use baton_cluster::ids::Role;
-use baton_cluster::timing::Timing;
 use baton_config::{self as config, Config};
 use baton_host::process::own_service;
 use baton_kernel::interfaces::Interfaces;
 use baton_netlink::{RequestSocket, address};
 use baton_resources::{fencing::device::metadata, requirements};
+use baton_types::ids::Role;
+use baton_types::timing::Timing;
 
 /// Arguments of `baton check`.
 #[derive(Debug, clap::Args)]

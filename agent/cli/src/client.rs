@@ -17,9 +17,9 @@ use baton_api::{
     protocol::{ErrorKind, RESPONSE_BYTES_MAX, Request, Response, new_command_id},
     status::StatusReport,
 };
-use baton_cluster::ids::{Incarnation, VoterId};
 use baton_host::sanitize;
 use baton_host::supervisor::Supervisor;
+use baton_types::ids::{Incarnation, VoterId};
 
 /// The read and write timeout of the socket.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,7 +16,6 @@ use baton_api::{
     health::{GroupState, join_names},
     status::{GroupStatus, Liveness, StatusReport},
 };
-use baton_cluster::{health::catalog, ids::GroupId};
 use baton_config::OldDaemon;
 use baton_migration::{
     MigrationStatus, Order,
@@ -24,6 +23,7 @@ use baton_migration::{
     readiness::Plan,
 };
 use baton_rollout::protocol::{MemberReply, MemberRequest};
+use baton_types::{health::catalog, ids::GroupId};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -12,11 +12,12 @@ use super::{
     client::Client,
     exit::{CliError, Exit, stderr_has_color},
 };
-use baton_cluster::{adaptation::Limits, health::catalog};
 use baton_config::{self as config, ClusterConfig, Config, duration};
 use baton_doctor::{self as doctor, Finding, Measurement, Proposal, Source, Verdict};
 use baton_kernel::capabilities::Capabilities;
+use baton_protocol::adaptation::Limits;
 use baton_rollout::{admin_key::AdminKey, install};
+use baton_types::health::catalog;
 
 /// Arguments of `baton doctor`.
 #[derive(Debug, clap::Args)]

@@ -21,7 +21,7 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, StatusReport},
 };
-use baton_cluster::ids::Role;
+use baton_types::ids::Role;
 
 /// Arguments of `baton member`.
 #[derive(Debug, clap::Args)]

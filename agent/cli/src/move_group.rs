@@ -17,9 +17,10 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, MoveStage, MoveStatus, StatusReport},
 };
-use baton_cluster::{entry::MoveReason, health::catalog, ids::Nanos, reachability::Finding};
 use baton_config::duration;
+use baton_protocol::{entry::MoveReason, reachability::Finding};
 use baton_telemetry::timestamp;
+use baton_types::{health::catalog, ids::Nanos};
 
 /// Arguments of `baton move`.
 #[derive(Debug, clap::Args)]

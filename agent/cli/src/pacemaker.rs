@@ -15,8 +15,8 @@ use super::{
     exit::CliError,
 };
 use baton_api::protocol::{Request, Response};
-use baton_cluster::state::attributes::group_of;
 use baton_config as config;
+use baton_protocol::state::attributes::group_of;
 use baton_resources::ocf::{
     peers::Peers,
     tools::{SOCKET, TOOLS},

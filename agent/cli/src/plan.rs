@@ -16,11 +16,9 @@ use baton_api::{
     plan_input::{self, ConfigSource},
     status::StatusReport,
 };
-use baton_cluster::{
-    ids::{GroupId, Role, VoterId},
-    placement::{Plan, PlanInput, obstacles_to_move, plan, text},
-};
 use baton_config::{self as config, ClusterConfig, Config, did_you_mean};
+use baton_placement::{Plan, PlanInput, obstacles_to_move, plan, text};
+use baton_types::ids::{GroupId, Role, VoterId};
 
 /// Arguments of `baton plan`.
 #[derive(Debug, clap::Args)]

@@ -12,9 +12,9 @@ use super::{
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
-use baton_cluster::ids::Nanos;
 use baton_config::duration;
 use baton_host::supervisor::Supervisor;
+use baton_types::ids::Nanos;
 
 /// Arguments of `baton reload`.
 #[derive(Debug, clap::Args)]

@@ -14,9 +14,9 @@ use super::{
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
-use baton_cluster::ids::Nanos;
 use baton_config::duration;
 use baton_resources::ReplicaOperation;
+use baton_types::ids::Nanos;
 
 /// Arguments of `baton resource`.
 #[derive(Debug, clap::Args)]

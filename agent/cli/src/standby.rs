@@ -13,7 +13,9 @@ use baton_api::{
     protocol::Request,
     status::{GroupStatus, StatusReport},
 };
-use baton_cluster::{ids::Role, placement::Ineligibility, service::Service};
+use baton_placement::Ineligibility;
+use baton_protocol::service::Service;
+use baton_types::ids::Role;
 
 /// Arguments of `baton standby`.
 #[derive(Debug, clap::Args)]

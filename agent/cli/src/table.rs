@@ -11,10 +11,10 @@ use baton_api::{
     health::{GroupHealth, GroupState, Health, Level},
     status::{GroupStatus, NodeRun, StatusReport},
 };
-use baton_cluster::ids::Role;
 use baton_config::duration::age;
 use baton_host::clock;
 use baton_telemetry::{record::describe_cause, run::RunState};
+use baton_types::ids::Role;
 
 /// The verbose status for a support bundle. Lines are not wrapped, so that secrets in them can
 /// still be redacted.

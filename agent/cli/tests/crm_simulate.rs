@@ -8,9 +8,9 @@
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::Path, process::Command};
 
 use baton_api::plan_input::{self, ConfigSource};
-use baton_cluster::placement::{PlanInput, plan};
 use baton_config::{ClusterConfig, ClusterKey};
 use baton_import::{ImportOptions, pacemaker};
+use baton_placement::{PlanInput, plan};
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
 
 const NODES: [&str; 3] = ["a", "b", "c"];

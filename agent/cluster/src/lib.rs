@@ -1,5 +1,4 @@
-//! The cluster core: the replicated state, the lease, failure detection, rounds, placement and
-//! group transitions.
+//! The cluster core: the lease, failure detection, rounds, elections and group transitions.
 //!
 //! This crate is pure. It has no I/O, no clock and no tokio. It receives events and the current
 //! time, and returns [`command::Command`]s. The agent, the simulation and the tests all run this
@@ -11,13 +10,8 @@
 pub mod command;
 pub mod core;
 pub mod message;
-pub mod protocol;
 pub mod settings;
 pub mod view;
-
-// The Raft log and the replicated state.
-pub mod entry;
-pub mod state;
 
 // The components that the core steps.
 pub mod adaptation;
@@ -42,10 +36,10 @@ pub mod service;
 
 // Types and helpers that the components share.
 pub mod exchange;
-pub mod mutations;
 pub mod stalls;
 mod step;
 #[cfg(test)]
 mod test_bench;
 
+pub use baton_protocol::{entry, mutations, protocol, state};
 pub use baton_types::{backoff, ids, names, refusal, storage_right, time, timing};

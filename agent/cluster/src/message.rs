@@ -6,7 +6,6 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    entry::{AdminFlag, Directive},
     health::{Held, overload::Overload, shortfall::Keys},
     ids::{GroupId, Incarnation, Index, Nanos, VoterId},
     pair::Beacon,
@@ -14,6 +13,10 @@ use super::{
     reachability::{Finding, Reachability},
     state::Changes,
 };
+pub use baton_protocol::request::AdminRequest;
+
+#[cfg(test)]
+mod tests;
 
 /// A message between two cores. The channel adds the sender's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -254,41 +257,4 @@ impl Report {
     pub(crate) fn refuses(&self, group: &GroupId) -> bool {
         self.refused_groups.binary_search(group).is_ok()
     }
-}
-
-/// A request from an operator.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdminRequest {
-    /// Moves a group to a node.
-    Move {
-        group: GroupId,
-        to: VoterId,
-        /// Whether to end the drain of an earlier move, to accept a degraded target, and to skip
-        /// preparations that fail.
-        #[serde(default)]
-        force: bool,
-    },
-    /// Puts a node into standby mode, or takes it out.
-    Standby { node: VoterId, on: bool },
-    /// Confirms that a machine is not running, so that it no longer writes to the storage of a
-    /// group that it has lost.
-    #[serde(rename = "Off")]
-    ConfirmOff { group: GroupId, node: VoterId },
-    /// Discards the writes that a node's replica of a group's storage is missing.
-    #[serde(rename = "Accept")]
-    AcceptOutdated { group: GroupId, node: VoterId },
-    /// Issues or ends a directive.
-    #[serde(rename = "Standing")]
-    Directive(Directive),
-    /// Admits a configured member, or removes one.
-    Voter {
-        voter: VoterId,
-        /// Whether the member should vote.
-        on: bool,
-    },
-    /// Retires the machine of a member that is down or was removed, so that another can take its ID.
-    Replace { voter: VoterId },
-    /// Sets or clears an admin flag.
-    #[serde(rename = "Switch")]
-    SetFlag { what: AdminFlag, on: bool },
 }

@@ -69,9 +69,10 @@ pub use self::{
         PartnerRecord, Records, Responder, Stance, acknowledgment_due, takeover_ns, takeover_time,
     },
     observations::{ClientProbe, ClientSide},
-    types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus, ThirdVote, TieBreakerView},
+    types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus},
     unfenced::REJOIN,
 };
+pub use baton_protocol::raft::{ThirdVote, TieBreakerView};
 
 /// The status of this node's groups.
 #[derive(Clone, Copy, Debug)]

@@ -22,7 +22,6 @@ use self::health_gate::{GateStep, HealthGate};
 pub use self::{
     discarded::Discarded,
     record::{Contents, Record, StartVerdict, WantedFile},
-    rotation::KeyPhase,
     types::{Action, Fitness, Installation, RevertCause},
 };
 use crate::{
@@ -35,6 +34,7 @@ use crate::{
     step::context::Context,
     time::Instant,
 };
+pub use baton_protocol::keys::KeyPhase;
 
 /// How long a member may be down, or without quorum, before the revision counts as the cause.
 const ABSENCE_TIMEOUT: Duration = Duration::from_secs(15);

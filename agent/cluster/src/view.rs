@@ -9,6 +9,7 @@ use super::{
     stalls::Stalls,
     time::WallTime,
 };
+pub use baton_protocol::raft::{LogProgress, RaftView};
 
 /// The maximum number of backplane links.
 pub const LINKS_MAX: usize = 4;
@@ -65,16 +66,6 @@ pub struct View {
     pub raft: RaftView,
     /// The tie-breaker of a two-node cluster.
     pub tie_breaker: TieBreakerView,
-}
-
-/// What the local Raft log is waiting for, and how long a write takes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LogProgress {
-    /// The usual duration of a write, or 0 if that is negligible.
-    pub write_ns: Nanos,
-    pub is_writing: bool,
-    /// The voters that have not yet answered this machine's request for a vote, as [`VoterId::bit`]s.
-    pub awaited_votes: u16,
 }
 
 /// What the interfaces that are down on a node mean for a group.
@@ -157,15 +148,4 @@ impl PeerView {
     pub const fn is_old_network_partner(&self) -> bool {
         self.limits_lease && self.declaration.is_none()
     }
-}
-
-/// The state of the local Raft node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftView {
-    /// The leader that this machine knows.
-    pub leader: Option<VoterId>,
-    /// The current term.
-    pub term: u64,
-    /// The last index in the local log.
-    pub log_index: Index,
 }

@@ -17,8 +17,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::latency::Measurement;
-use baton_cluster::{ids::Nanos, timing::Timing};
 use baton_config::ClusterConfig;
+use baton_types::{ids::Nanos, timing::Timing};
 
 /// One year in nanoseconds.
 const YEAR: f64 = 365.25 * 86_400e9;
@@ -95,7 +95,7 @@ impl Proposal {
         let timing = Timing::of(self.interval, self.lease);
         let takeover = match &cluster.pair_fencing {
             _ if !cluster.two_nodes => self.takeover,
-            fencing if fencing.uses_network => baton_cluster::pair::takeover_ns(&timing),
+            fencing if fencing.uses_network => baton_protocol::pair::takeover_ns(&timing),
             fencing => self.takeover.max(fencing.stall_tolerance_ns),
         };
         Self { takeover, ..self }
@@ -105,7 +105,7 @@ impl Proposal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_cluster::ids::MILLISECOND;
+    use baton_types::ids::MILLISECOND;
 
     const MINUTE: Budget = Budget { false_failovers: 1.0, duration: 60_000 * MILLISECOND };
 

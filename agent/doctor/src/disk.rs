@@ -11,8 +11,8 @@ use std::{
 use rustix::fs::{fdatasync, statfs};
 
 use super::Finding;
-use baton_cluster::ids::Nanos;
 use baton_config::{Config, duration};
+use baton_types::ids::Nanos;
 
 const SYNC_SAMPLES: usize = 50;
 /// The approximate size of a Raft log entry.

@@ -10,12 +10,12 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use super::budget::Tail;
-use baton_cluster::ids::{MILLISECOND, Nanos, VoterId};
 use baton_config::Config;
 use baton_host::clock;
 use baton_host::realtime;
 use baton_kernel::{Buckets, LinkView, inspect::Inspector};
 use baton_telemetry::histogram::Log2Histogram;
+use baton_types::ids::{MILLISECOND, Nanos, VoterId};
 
 /// The wake-up interval of the measuring thread.
 const TICK: Nanos = MILLISECOND;

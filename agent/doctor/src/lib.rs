@@ -17,8 +17,8 @@ mod service;
 
 use std::time::Duration;
 
-use baton_cluster::ids::{Nanos, Role};
 pub use baton_resources::{Finding, Verdict};
+use baton_types::ids::{Nanos, Role};
 
 use baton_config::Config;
 

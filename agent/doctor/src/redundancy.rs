@@ -1,9 +1,9 @@
 //! Finds missing redundancy, and recommends only what the cluster does not have yet.
 
-use baton_cluster::{health::catalog::SINGLE_LINK, ids::Role};
 use baton_config::{Config, Voter};
 use baton_kernel::interfaces::Interfaces;
 use baton_netlink::address::share_network;
+use baton_types::{health::catalog::SINGLE_LINK, ids::Role};
 
 use super::Finding;
 

@@ -9,8 +9,8 @@ use std::{
     },
 };
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
 /// A leader whose write takes this long is replaced, because it cannot commit anything. A disk that is known

@@ -1,7 +1,7 @@
 //! Errors from starting the quorum, proposing entries and calling elections.
 
 use super::{ENTRY_BYTES_MAX, log::LogError, snapshot::SnapshotError};
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 /// An error from starting or operating the quorum.
 #[derive(Debug, thiserror::Error)]

@@ -5,8 +5,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use baton_cluster::ids::Incarnation;
 use baton_host::files::{AtomicFile, create_private_dir};
+use baton_types::ids::Incarnation;
 
 /// Heartbeats carry the incarnation in 24 bits.
 pub const INCARNATION_MAX: Incarnation = (1 << 24) - 1;

@@ -13,7 +13,8 @@ use super::{
     state_machine::StateMachine,
     types::{Raft, node_id, voter_id},
 };
-use baton_cluster::{ids::VoterId, view::RaftView};
+use baton_protocol::raft::RaftView;
+use baton_types::ids::VoterId;
 
 /// Starts Raft. The future is boxed, because openraft would otherwise be compiled again in each
 /// crate that awaits it.

@@ -43,13 +43,12 @@ use self::{
     votes::AwaitedVotes,
 };
 use baton_backplane::channel::{Channel, RpcError};
-use baton_cluster::{
+use baton_protocol::{
     entry::Entry,
-    ids::{Incarnation, Index, Nanos, VoterId},
-    pair::ThirdVote,
+    raft::{LogProgress, RaftView, ThirdVote},
     state::{State, TieBreakerState},
-    view::{LogProgress, RaftView},
 };
+use baton_types::ids::{Incarnation, Index, Nanos, VoterId};
 
 pub use self::{
     error::{ElectError, ProposeError, QuorumError},
@@ -173,12 +172,12 @@ impl Quorum {
         self.tie_breaker.is_held()
     }
 
-    /// See [`baton_cluster::pair::TieBreakerView::rejects_log`].
+    /// See [`baton_protocol::raft::TieBreakerView::rejects_log`].
     pub fn rejects_partner_log(&self, pair: &TieBreakerState) -> bool {
         self.tie_breaker.rejects_partner_log(pair)
     }
 
-    /// See [`baton_cluster::pair::TieBreakerView::is_contradicted`].
+    /// See [`baton_protocol::raft::TieBreakerView::is_contradicted`].
     pub fn is_contradicted(&self) -> bool {
         self.tie_breaker.is_contradicted()
     }

@@ -2,7 +2,7 @@
 //! learners.
 //!
 //! The membership tracks the entries that change the lease's voters
-//! ([`baton_cluster::entry::Entry::Voters`]) and has no influence on them. openraft performs each
+//! ([`baton_protocol::entry::Entry::Voters`]) and has no influence on them. openraft performs each
 //! change through joint consensus.
 
 use std::{collections::BTreeSet, sync::PoisonError};
@@ -16,9 +16,9 @@ use super::{
     tie_breaker::TIE_BREAKER,
     types::{Raft, StoredMembership, node_id, voter_id},
 };
-use baton_cluster::{
+use baton_protocol::raft::ThirdVote;
+use baton_types::{
     ids::{Index, VoterId},
-    pair::ThirdVote,
     timing::majority,
 };
 

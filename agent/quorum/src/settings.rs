@@ -25,7 +25,7 @@
 
 use openraft::{Config, SnapshotPolicy};
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The minimum interval of Raft's heartbeats in an idle cluster.
 const HEARTBEAT_MS: u64 = 330;

@@ -139,7 +139,7 @@ baton_parsers::parser!("snapshot", |bytes| {
         bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
     }
     if let Some(stored) = decode(&bytes) {
-        drop(serde_json::from_slice::<baton_cluster::state::State>(&stored.data));
+        drop(serde_json::from_slice::<baton_protocol::state::State>(&stored.data));
     }
 });
 

@@ -19,8 +19,9 @@ use super::{
     snapshot::{self, SnapshotError, SnapshotFile},
     types::{Applied, LogEntry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
 };
-use baton_cluster::{entry::Entry, ids::Index, state::State};
 use baton_host::tasks::spawn_blocking;
+use baton_protocol::{entry::Entry, state::State};
+use baton_types::ids::Index;
 
 /// The delay between attempts to write a snapshot to a full disk.
 const DISK_FULL_RETRY: Duration = Duration::from_secs(1);

@@ -16,11 +16,8 @@ use tokio::{
 };
 
 use super::{log::Log, state_machine::SharedAppliedState, types::LogId};
-use baton_cluster::{
-    entry::Entry,
-    ids::{Incarnation, VoterId},
-    state::TieBreakerState,
-};
+use baton_protocol::{entry::Entry, state::TieBreakerState};
+use baton_types::ids::{Incarnation, VoterId};
 
 /// The tie-breaker's ID in Raft. No real voter has this ID.
 pub(super) const TIE_BREAKER: VoterId = VoterId(0);

@@ -5,10 +5,8 @@ use std::{future::Future, io::Cursor, time::Duration};
 use openraft::{AsyncRuntime, TokioRuntime};
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{
-    entry::Entry,
-    ids::{Index, VoterId},
-};
+use baton_protocol::entry::Entry;
+use baton_types::ids::{Index, VoterId};
 
 openraft::declare_raft_types!(
     /// Baton's Raft types. A request is a cluster entry, and a response is its outcome.

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 #[derive(Debug, Default)]
 pub(crate) struct AwaitedVotes(Mutex<Vec<VoterId>>);

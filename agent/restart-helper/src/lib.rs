@@ -33,11 +33,9 @@ pub use self::{
     run::run,
     spawn::{HelperProcess, SpawnError},
 };
-use baton_cluster::{
-    ids::{GroupId, Incarnation, Nanos, VoterId},
-    pair::LeaseLimit,
-};
 use baton_kernel::Tables;
+use baton_protocol::pair::LeaseLimit;
+use baton_types::ids::{GroupId, Incarnation, Nanos, VoterId};
 
 /// The lines that the helper writes when it is ready, and when it has started sending heartbeats.
 const READY: &str = "ready";

@@ -27,11 +27,11 @@ use baton_backplane::{
     heartbeat::{self, HeartbeatConfig, HeartbeatSender, HeartbeatState},
     responder::Responder,
 };
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_host::realtime;
 use baton_kernel as kernel;
 use baton_telemetry::log;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The maximum time between iterations of the loop. Each iteration increments the progress counter.
 const POLL_INTERVAL: Nanos = 20 * MILLISECOND;

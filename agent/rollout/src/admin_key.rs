@@ -9,8 +9,9 @@ use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
 use rand::{TryRngCore as _, rngs::OsRng};
 use serde::{Serialize, de::DeserializeOwned};
 
-use baton_cluster::{entry::Revision, ids::Role};
 use baton_config::{ClusterKey, Config};
+use baton_protocol::entry::Revision;
+use baton_types::ids::Role;
 
 pub struct AdminKey(XChaCha20Poly1305);
 

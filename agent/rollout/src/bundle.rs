@@ -9,7 +9,7 @@ use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::permissions::Permissions;
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 pub const FILES_MAX: usize = 1_000;
 pub const FILE_BYTES_MAX: u64 = 4 << 20;

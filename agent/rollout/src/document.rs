@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{Context as _, Result, anyhow};
 use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, TableLike, value};
 
-use baton_cluster::ids::{Role, VoterId};
+use baton_types::ids::{Role, VoterId};
 
 /// The keys whose tables have an entry per node.
 const BY_NODE: [&str; 6] = ["prefer", "device", "interface", "config", "target", "via"];

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use baton_cluster::ids::GroupId;
+use baton_types::ids::GroupId;
 use serde::{Deserialize, Serialize};
 
 use baton_config::{ClusterConfig, Group};

@@ -15,18 +15,17 @@ use crate::{
     effects::Effect,
     store::{Object, Store},
 };
-use baton_cluster::{
+pub use baton_config::SecretText as Secret;
+use baton_migration::{Order, Report, readiness::Plan};
+use baton_protocol::{
     entry::Revision,
-    ids::GroupId,
-    ids::VoterId,
     protocol::Protocol,
     replication::{
         Instance, Observation,
         copy::{CopyReply, CopyRequest},
     },
 };
-pub use baton_config::SecretText as Secret;
-use baton_migration::{Order, Report, readiness::Plan};
+use baton_types::ids::{GroupId, VoterId};
 
 /// The part of the cluster state that the commands need, as the local agent has applied it.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -15,8 +15,8 @@ use crate::{
     bundle::{Bundle, FileEntry, FileVersion},
     permissions::Permissions,
 };
-use baton_cluster::entry::Revision;
 use baton_host::files::{AtomicFile, create_private_dir};
+use baton_protocol::entry::Revision;
 
 /// The maximum size of an object.
 pub const BYTES_MAX: usize = 16 << 20;

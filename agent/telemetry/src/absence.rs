@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use baton_cluster::ids::{Epoch, Nanos};
 use baton_config::duration::brief;
+use baton_types::ids::{Epoch, Nanos};
 use serde::{Deserialize, Serialize};
 
 use crate::{event::Event, record::FailoverRecord};

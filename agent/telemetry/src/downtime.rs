@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{ids::Nanos, service::Downtime, time::nanos};
 use baton_config::duration::brief;
+use baton_protocol::service::Downtime;
+use baton_types::{ids::Nanos, time::nanos};
 
 /// A shorter lower bound of an unknown downtime is not shown. It is only the time that the group took
 /// to start, and would be mistaken for an estimate.

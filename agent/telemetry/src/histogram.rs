@@ -1,7 +1,7 @@
 //! Histograms with power-of-two buckets, as the BPF programs keep them. They are cheap to update
 //! and precise enough for a median.
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 pub const BUCKETS: usize = 32;
 

@@ -24,13 +24,12 @@ use super::{
     record::{FailoverRecord, PhaseName},
 };
 use crate::absence;
-use baton_cluster::{
-    entry::Cause,
+use baton_host::{clock, workers};
+use baton_protocol::{entry::Cause, service::Change};
+use baton_types::{
     ids::{Epoch, GroupId, Nanos},
-    service::Change,
     time::{Instant, nanos},
 };
-use baton_host::{clock, workers};
 
 /// The number of changes of owner that are kept in memory. Notices have a separate limit of the
 /// same size, so that a repeatedly failing resource evicts no failovers.
@@ -300,7 +299,7 @@ fn append(path: &Path, event: &Event) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use baton_cluster::entry::MoveReason;
+    use baton_protocol::entry::MoveReason;
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! The progress marks that the executor sends to the flight recorder.
 
 use super::record::PhaseName;
-use baton_cluster::ids::{Epoch, GroupId, VoterId};
+use baton_types::ids::{Epoch, GroupId, VoterId};
 
 /// A step that the executor or the event loop reports. The core reports its steps as
-/// [`baton_cluster::command::Fact`]s.
+/// [`baton_protocol::event::ClusterEvent`]s.
 ///
 /// Each mark is sent with the time at which it happened. For kernel timestamps, that is earlier
 /// than the call. For marks about stopping, demoting, migrating or draining, `epoch` is the epoch

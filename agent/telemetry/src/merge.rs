@@ -82,7 +82,7 @@ fn dedup_key(event: &Event) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use baton_cluster::ids::GroupId;
+    use baton_types::ids::GroupId;
 
     use super::*;
     use crate::{notice::Notice, record::FailoverRecord};

@@ -20,8 +20,8 @@ use super::{
     notice::NoticeKind,
     record::cause_label,
 };
-use baton_cluster::entry::Cause;
 use baton_host::version;
+use baton_protocol::entry::Cause;
 
 /// Each cause is exported from the start, because `increase()` misses a counter that first appears
 /// at 1.

@@ -12,14 +12,16 @@ use crate::{
     absence::OwnerAbsence,
     downtime::{self, DowntimeBounds},
 };
-use baton_cluster::{
-    command::ClusterEvent,
+use baton_config::duration;
+use baton_protocol::{
     entry::{AdminFlag, Directive, Scope, VotersEntry},
-    ids::{GroupId, Nanos, VoterId},
+    event::ClusterEvent,
     service::Downtime,
+};
+use baton_types::{
+    ids::{GroupId, Nanos, VoterId},
     time::WallTime,
 };
-use baton_config::duration;
 
 /// The `action` of notices about a health check.
 pub const CHECK: &str = "check";

@@ -1,4 +1,4 @@
-//! Matches the outages that [`baton_cluster::service`] has accounted for with the records of failovers,
+//! Matches the outages that [`baton_protocol::service`] has accounted for with the records of failovers,
 //! and adds them up for the metrics.
 
 use std::{
@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-pub use baton_cluster::service::ServiceState;
-use baton_cluster::{
+pub use baton_protocol::service::ServiceState;
+use baton_protocol::service::{Change, Downtime, Outage, Standing};
+use baton_types::{
     ids::{Epoch, GroupId},
-    service::{Change, Downtime, Outage, Standing},
     time::Instant,
 };
 

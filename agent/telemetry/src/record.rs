@@ -13,13 +13,15 @@ use crate::{
     timeline::{Bar, Stage},
     timestamp::format_millis,
 };
-use baton_cluster::{
+use baton_config::duration::{self, brief};
+use baton_protocol::{
     entry::{Cause, MoveReason},
-    ids::{Epoch, Nanos},
     service::Downtime,
+};
+use baton_types::{
+    ids::{Epoch, Nanos},
     time::nanos,
 };
-use baton_config::duration::{self, brief};
 
 /// Marks an event that did not affect any client, because Baton only observed.
 pub(crate) const SIMULATED: &str = "only simulated in the trial";

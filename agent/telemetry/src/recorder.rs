@@ -25,14 +25,16 @@ use super::{
     outage::{Ended, OutageTracker},
     record::{FailoverRecord, Phase, PhaseName, SIMULATED},
 };
-use baton_cluster::{
-    command::ClusterEvent,
+use baton_host::{clock, workers};
+use baton_protocol::{
     entry::{Cause, MoveReason},
-    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    event::ClusterEvent,
     service::{Change, Downtime, Standing},
+};
+use baton_types::{
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
     time::Instant,
 };
-use baton_host::{clock, workers};
 
 /// The capacity of the input queue. Further inputs are dropped and counted.
 const INPUT_QUEUE_MAX: usize = 8_192;

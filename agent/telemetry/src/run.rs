@@ -2,11 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{
-    ids::{Epoch, Nanos},
-    service::Resources,
-};
+use baton_protocol::service::Resources;
 pub use baton_types::announcement::{AnnouncementProblem, BgpSession};
+use baton_types::ids::{Epoch, Nanos};
 
 /// The resources of a group on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 //! The status page, the CLI and the pictures of `baton timeline` all draw these bars.
 
 use super::record::{FailoverRecord, PhaseName};
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// A category of the time that a failover takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -124,7 +124,7 @@ pub fn ticks(total: Nanos) -> impl Iterator<Item = Nanos> {
 
 #[cfg(test)]
 mod tests {
-    use baton_cluster::entry::{Cause, MoveReason};
+    use baton_protocol::entry::{Cause, MoveReason};
 
     use super::*;
     use crate::record::Phase;

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
-use baton_cluster::time::WallTime;
+use baton_types::time::WallTime;
 use chrono::{DateTime, NaiveDateTime, Utc};
 
 /// Formats nanoseconds since the Unix epoch as `2026-01-31 12:34:56.789Z`.

@@ -5,8 +5,8 @@
 use std::net::Ipv4Addr;
 
 use anyhow::Result;
-use baton_cluster::ids::VoterId;
 use baton_lab::vm::driver::{GateSetup, gate, parse_mac, serve};
+use baton_types::ids::VoterId;
 use clap::Parser;
 
 #[derive(Parser)]

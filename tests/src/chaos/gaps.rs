@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 use serde::Serialize;
 
 use super::cases::{Case, FaultKind};

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 use super::{
     leaks::{self, Footprint},

@@ -7,9 +7,9 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_kernel::GateCounters;
+use baton_types::ids::Nanos;
 
 use super::{
     cases::{Expected, FaultKind},

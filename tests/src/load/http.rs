@@ -16,8 +16,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 
 use super::{
     netstat::TcpCounters,

@@ -16,8 +16,8 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 use mio::{Events, Interest, Poll, Token, net::TcpStream};
 
 use super::message::{self, invalid_data};

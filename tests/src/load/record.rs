@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// The node index of a response that does not identify its node.
 pub const UNKNOWN_NODE: u8 = u8::MAX;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Result, bail};
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 use hdrhistogram::Histogram;
 
 use super::{

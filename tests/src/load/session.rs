@@ -7,8 +7,8 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use socket2::{Domain, Socket, Type};
 
 use super::{

@@ -8,8 +8,8 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use socket2::SockRef;
 
 use super::Sampler;

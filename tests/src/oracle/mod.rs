@@ -21,8 +21,8 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 pub use self::client::Client;
 use crate::{

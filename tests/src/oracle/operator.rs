@@ -9,8 +9,8 @@ use std::{
 };
 
 use anyhow::{Result, bail, ensure};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use serde::Serialize;
 
 use super::preconditions::{self, Operation, Situation};

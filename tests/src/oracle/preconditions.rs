@@ -7,8 +7,8 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 use serde_json::{Value, json};
 
 use crate::{

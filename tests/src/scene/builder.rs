@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use anyhow::Result;
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 use super::Scene;
 use crate::{

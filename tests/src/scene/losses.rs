@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Result, anyhow};
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_kernel::GateCounters;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 use super::Scene;
 use crate::{

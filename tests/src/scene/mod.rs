@@ -7,7 +7,7 @@ mod losses;
 use std::{thread, time::Duration};
 
 use anyhow::{Context, Result};
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 pub use self::{builder::Builder, losses::CounterSnapshot};
 use crate::{

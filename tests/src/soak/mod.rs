@@ -11,8 +11,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, ensure};
-use baton_cluster::ids::MILLISECOND;
 use baton_host::clock;
+use baton_types::ids::MILLISECOND;
 
 use self::schedule::{Episode, Fault};
 pub use self::schedule::{ROUND, TASKS, Task, Topology};

@@ -10,10 +10,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, bail};
-use baton_cluster::{command::GateRole, ids::VoterId};
 use baton_ebpf::steering::mac_number;
 use baton_host::clock;
 use baton_kernel::{self as kernel, Chain, Interface, Kernel, KernelConfig, LinkConfig, LinkHook, PeerPath, VipRow};
+use baton_types::{gate::GateRole, ids::VoterId};
 
 use crate::topology::Mac;
 

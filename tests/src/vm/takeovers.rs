@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::ids::Nanos;
 use baton_telemetry::record::{FailoverRecord, PhaseName};
+use baton_types::ids::Nanos;
 use clap::ValueEnum;
 
 use super::{

@@ -4,7 +4,6 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::service::Downtime;
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP},
@@ -14,6 +13,7 @@ use baton_lab::{
     trial::Fault,
     wait,
 };
+use baton_protocol::service::Downtime;
 use baton_telemetry::{event::Event, notice::NoticeKind, record::FailoverRecord};
 
 use super::{

@@ -3,7 +3,6 @@
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::ids::{Index, Nanos, VoterId};
 use baton_host::clock;
 use baton_kernel::inspect::Inspector;
 use baton_lab::{
@@ -13,6 +12,7 @@ use baton_lab::{
     scene::Scene,
     topology::{Machine, VIP4},
 };
+use baton_types::ids::{Index, Nanos, VoterId};
 
 use super::{MILLISECOND, TIMEOUT, scene, short_lease_agents};
 

@@ -3,7 +3,6 @@
 use std::{net::IpAddr, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
 use baton_lab::{
     baton::{Baton, GROUP, Profile},
@@ -16,6 +15,7 @@ use baton_lab::{
     wait,
     wire::WireObserver,
 };
+use baton_types::ids::Nanos;
 
 use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents};
 

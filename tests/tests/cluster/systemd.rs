@@ -4,7 +4,6 @@
 use std::{fs, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_cluster::entry::Cause;
 use baton_host::clock;
 use baton_lab::{
     baton::Baton,
@@ -17,6 +16,7 @@ use baton_lab::{
     topology::{Machine, Spec},
     wait,
 };
+use baton_protocol::entry::Cause;
 
 use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, restart::assert_hitless_restart, short_lease_agents};
 

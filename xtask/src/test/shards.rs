@@ -135,9 +135,16 @@ impl Shard {
             Self::Cluster | Self::Services | Self::Sites | Self::GuestSites | Self::Chaos | Self::Guests => {
                 &["Cargo.lock", "agent", "config", "tests/fixtures", "tests/src", "tests/tests"]
             }
-            Self::Models => {
-                &["agent-ebpf", "agent/cluster", "agent/node", "agent/replication", "agent/types", "tests/simulation"]
-            }
+            Self::Models => &[
+                "agent-ebpf",
+                "agent/cluster",
+                "agent/node",
+                "agent/placement",
+                "agent/protocol",
+                "agent/replication",
+                "agent/types",
+                "tests/simulation",
+            ],
             Self::Upgrades => &["agent", "tests/src", "tests/tests/cluster/versions"],
         }
     }

@@ -14,16 +14,15 @@ use crate::{
     resource_request::ResourceRequest,
     status::StatusReport,
 };
-use baton_cluster::{
-    entry::Attribute,
-    ids::{CommandId, GroupId, MILLISECOND, Nanos, VoterId},
-    message::AdminRequest,
-    storage_requests::StorageRequest,
-};
+use baton_protocol::{entry::Attribute, request::AdminRequest};
 use baton_resources::{ReplicaHolder, find_replica};
 use baton_telemetry::{
     metrics::{self, Format},
     notice::Notice,
+};
+use baton_types::{
+    ids::{CommandId, GroupId, MILLISECOND, Nanos, VoterId},
+    storage::StorageRequest,
 };
 
 /// The upper limit for the timeout of a restart, during which no agent acts for this member.

@@ -5,12 +5,13 @@ use std::time::Duration;
 use tokio::{net::unix::UCred, time::timeout};
 
 use crate::{Backend, protocol::Request};
-use baton_cluster::{entry::RevisionEntry, ids::GroupId};
 use baton_host::{process::account::Account, tasks::spawn_blocking};
+use baton_protocol::entry::RevisionEntry;
 use baton_telemetry::{
     notice::{Notice, NoticeKind},
     recorder::MoveRequest,
 };
+use baton_types::ids::GroupId;
 
 /// The timeout for looking up a user name. A directory service may be down together with the
 /// cluster.

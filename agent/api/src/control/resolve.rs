@@ -3,12 +3,10 @@
 use std::time::Duration;
 
 use crate::{Backend, RequestError, protocol::Request};
-use baton_cluster::{
-    entry::{AdminFlag, Directive, Scope},
-    ids::{GroupId, Nanos, VoterId},
-};
 use baton_config::{ADDRESSES, did_you_mean};
 use baton_host::clock;
+use baton_protocol::entry::{AdminFlag, Directive, Scope};
+use baton_types::ids::{GroupId, Nanos, VoterId};
 
 /// Converts a request into the directive that it creates.
 pub(super) fn directive<B: Backend>(backend: &B, request: Request) -> Result<Directive, RequestError> {

@@ -5,9 +5,9 @@ use crate::{
     resource_request::{CommandIdentity, ResourceRequest},
     status::{Liveness, StatusReport},
 };
-use baton_cluster::ids::{CommandId, GroupId, VoterId};
 use baton_config::{ClusterConfig, Group};
 use baton_resources::ReloadStep;
+use baton_types::ids::{CommandId, GroupId, VoterId};
 
 /// Executes a request that concerns one node.
 pub(super) async fn run<B: Backend>(

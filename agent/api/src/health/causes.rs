@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use super::{Problem, Severity};
-use baton_cluster::health::{CausedBy, Declaration, catalog};
+use baton_types::health::{CausedBy, Declaration, catalog};
 
 /// Returns the problems that have no known cause, most severe first. Each lists its consequences,
 /// and is as severe as the worst of them.

@@ -1,8 +1,8 @@
 //! The problems of the cluster as a whole.
 
 use crate::status::{Liveness, StatusReport};
-use baton_cluster::health::{Condition, Subject, catalog};
 use baton_host::supervisor::Supervisor;
+use baton_types::health::{Condition, Subject, catalog};
 
 pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
     let mut found = quorum(status);

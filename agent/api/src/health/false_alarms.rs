@@ -1,14 +1,14 @@
 //! Names repeated false alarms, and the timing that would have avoided them.
 
 use crate::status::{FalseAlarm, LeaseStatus};
-use baton_cluster::{
-    adaptation::Limits,
-    health::{Condition, Subject, catalog},
-    timing::Timing,
-};
 use baton_config::{
     DEFAULT_CONNECTION_GRACE, LEASE_RANGE,
     duration::{brief, show},
+};
+use baton_protocol::adaptation::Limits;
+use baton_types::{
+    health::{Condition, Subject, catalog},
+    timing::Timing,
 };
 
 /// The number of false alarms that is reported, as in `config/alerts.yml`.
@@ -42,7 +42,7 @@ pub(super) fn problem(lease: &LeaseStatus, is_pair: bool, is_network_pair: bool)
         };
     } else if timing.lease_ns <= LEASE_RANGE.1 {
         let lease = show(timing.lease_ns);
-        let hold = brief(if is_network_pair { baton_cluster::pair::takeover_ns(&timing) } else { timing.hold_ns() });
+        let hold = brief(if is_network_pair { baton_protocol::pair::takeover_ns(&timing) } else { timing.hold_ns() });
         next += &format!("; `lease = \"{lease}\"` would ride them out, but a real failover would then take {hold}");
     }
     if timing.lease_ns > DEFAULT_CONNECTION_GRACE {

@@ -2,12 +2,10 @@
 
 use super::{GroupState, problem::detail};
 use crate::status::{GroupStatus, NodeRun, StatusReport, VoterStatus};
-use baton_cluster::{
-    health::{Condition, Declaration, Severity, Subject, catalog},
-    placement::Ineligibility,
-    reachability::Finding,
-};
+use baton_placement::Ineligibility;
+use baton_protocol::reachability::Finding;
 use baton_telemetry::{run::RunState, timestamp};
+use baton_types::health::{Condition, Declaration, Severity, Subject, catalog};
 
 fn group_problem(group: &GroupStatus, what: &Declaration, cause: String) -> Condition {
     what.about(Subject::Group(group.name.clone()), cause)

@@ -4,7 +4,7 @@
 use super::{GroupState, groups, members::member_problem};
 pub use super::{groups::GroupOnNode, traffic::dropped_traffic};
 use crate::status::{FenceDeviceStatus, LinkStatus, Liveness, ProbeStatus, StatusReport, VipStatus, VoterStatus};
-use baton_cluster::{
+use baton_types::{
     health::{Condition, Declaration, Subject, catalog},
     ids::Role,
 };

@@ -2,11 +2,11 @@
 
 use super::problem::detail;
 use crate::status::{Liveness, StatusReport, VoterStatus};
-use baton_cluster::{
+use baton_host::supervisor::Supervisor;
+use baton_types::{
     health::{Condition, Declaration, Subject, catalog},
     ids::Role,
 };
-use baton_host::supervisor::Supervisor;
 
 pub(super) fn member_problem(name: &str, what: &Declaration, cause: String) -> Condition {
     what.about(Subject::Member(name.to_owned()), cause).on(name)

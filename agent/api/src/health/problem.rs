@@ -4,7 +4,7 @@ use std::{fmt, ops::Deref};
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{health::Condition, ids::Nanos};
+use baton_types::{health::Condition, ids::Nanos};
 
 /// Something that an operator should know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

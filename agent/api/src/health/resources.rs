@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use super::Level;
 use crate::status::{GroupStatus, StatusReport};
-use baton_cluster::{ids::Role, placement::Ineligibility};
+use baton_placement::Ineligibility;
+use baton_types::ids::Role;
 
 use baton_telemetry::run::{
     ResourceClass::{Check, Proxy},

@@ -6,8 +6,9 @@ use crate::{
     risks,
     status::{AddressConflict, LeaseStatus, Liveness, PairStatus, ProbeStatus, VoterStatus},
 };
-use baton_cluster::{health::catalog, ids::Role, placement::Ineligibility};
+use baton_placement::Ineligibility;
 use baton_telemetry::run::RunState;
+use baton_types::{health::catalog, ids::Role};
 
 type Change = fn(&mut StatusReport);
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use baton_cluster::health::{Condition, Severity, catalog};
+use baton_types::health::{Condition, Severity, catalog};
 
 /// Smaller counts within two minutes appear only in the metrics.
 const COUNT_MIN: u64 = 10;

@@ -19,8 +19,8 @@ use super::{
     page::{self, PART_COUNT, PageData, Parts},
 };
 use crate::{Backend, status::StatusReport};
-use baton_cluster::ids::GroupId;
 use baton_host::clock;
+use baton_types::ids::GroupId;
 
 /// How often open pages are updated. This is also how long a rendered page is cached.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);

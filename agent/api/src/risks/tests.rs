@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::fixture::{cluster_config, group, healthy, voter};
-use baton_cluster::ids::Role;
+use baton_types::ids::Role;
 
 /// Returns the risks, as text, of a cluster with the group `web` on v1.
 fn found(change: impl FnOnce(&mut StatusReport)) -> Vec<String> {

@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{
+use baton_config::{ClusterConfig, FenceDevice};
+use baton_types::{
     health::{Condition, Subject, catalog},
     time::WallTime,
 };
-use baton_config::{ClusterConfig, FenceDevice};
 
 /// A fence device and the result of its last test on this member.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

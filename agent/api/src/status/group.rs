@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{ProbeStatus, VipStatus};
-use baton_cluster::{
+use baton_placement::Ineligibility;
+use baton_protocol::{
     entry::{Cause, DrainSummary, MoveReason},
-    ids::{Epoch, Nanos},
-    placement::Ineligibility,
     reachability::{Finding, Verdict},
     service::Service,
-    time::WallTime,
 };
 use baton_telemetry::run::{AnnouncementProblem, GroupRun};
+use baton_types::{
+    ids::{Epoch, Nanos},
+    time::WallTime,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct GroupStatus {

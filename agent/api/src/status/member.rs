@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::health::Level;
-use baton_cluster::ids::{Incarnation, Nanos, Role, VoterId};
+use baton_types::ids::{Incarnation, Nanos, Role, VoterId};
 
 /// The state of a member according to its heartbeats.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

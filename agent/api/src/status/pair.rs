@@ -4,11 +4,11 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::{
+use baton_config::duration;
+use baton_types::{
     health::{Condition, Subject, catalog},
     ids::Nanos,
 };
-use baton_config::duration;
 
 const SECOND: Nanos = 1_000_000_000;
 /// How long a split brain is reported after its end.

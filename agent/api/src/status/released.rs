@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::StatusReport;
 use crate::health::{Health, Problem, ProblemKind, Severity, Subject};
-use baton_cluster::health::{Condition, catalog};
+use baton_types::health::{Condition, catalog};
 
 impl StatusReport {
     /// Returns the text of every problem, as in the JSON key `warnings`.

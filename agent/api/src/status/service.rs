@@ -4,10 +4,8 @@
 //! passed to the function that the agent would have used.
 
 use super::{GroupStatus, Liveness, PairBlocker, StatusReport, VipStatus, VoterStatus};
-use baton_cluster::{
-    placement::Ineligibility,
-    service::{Owner, OwnerFacts, Resources, Service, Situation, assess},
-};
+use baton_placement::Ineligibility;
+use baton_protocol::service::{Owner, OwnerFacts, Resources, Service, Situation, assess};
 
 impl StatusReport {
     /// Whether the group is served anywhere in the cluster, and if not, why.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VipStatus {

@@ -10,7 +10,7 @@ use std::{
 };
 
 use super::handshake::HandshakeError;
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// Shorter failures, such as a restart of the peer, are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(5);

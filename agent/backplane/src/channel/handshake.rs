@@ -15,7 +15,7 @@ use tokio::{
 };
 
 use super::limits::TAG_BYTES;
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 const PATTERN: &str = "Noise_NNpsk0_25519_ChaChaPoly_BLAKE2s";
 const PROLOGUE: &[u8] = b"baton rpc";

@@ -38,7 +38,7 @@ use handshake::Secret;
 pub use limits::MESSAGE_BYTES_MAX;
 use peer::Peer;
 
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 pub struct ChannelConfig {
     pub me: VoterId,

@@ -21,7 +21,7 @@ use super::{
     message::{self, MessageKind},
     window::{DedupWindow, ReplyCache},
 };
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 pub(super) struct Peer {
     pub id: VoterId,

@@ -25,8 +25,8 @@ use super::{
     peer::{Arrival, Peer},
     socket,
 };
-use baton_cluster::ids::Incarnation;
 use baton_host::{address_book, repeats::Repeats, tasks};
+use baton_types::ids::Incarnation;
 
 /// Spawns the listeners and dialers. Only the voter with the smaller ID dials, so there is one
 /// connection per link.

@@ -1,7 +1,7 @@
 //! Measures how much `CLOCK_BOOTTIME` has gained on the hardware clock. A hold must not end early
 //! because NTP speeds up the clock (docs/internals/safety.md, rule 2).
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// Returns how far `CLOCK_BOOTTIME` is ahead of `CLOCK_MONOTONIC_RAW`. The lead is negative if NTP
 /// has slowed the clock by more than the machine's suspend time.
@@ -48,7 +48,7 @@ impl MinLeadWindow {
 
 #[cfg(test)]
 mod tests {
-    use baton_cluster::ids::MILLISECOND;
+    use baton_types::ids::MILLISECOND;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 //! Until then, the core needs no timer for them. Each heartbeat postpones them, and the heartbeat
 //! thread ticks again before the earliest could expire.
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// Returns whether any of `ends` may come before the next tick, which can be up to half an interval
 /// late.

@@ -9,8 +9,8 @@ use std::{
     os::fd::AsRawFd,
 };
 
-use baton_cluster::ids::VoterId;
 use baton_ebpf::wire;
+use baton_types::ids::VoterId;
 
 use super::HeartbeatError;
 

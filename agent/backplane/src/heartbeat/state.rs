@@ -6,12 +6,12 @@ use std::sync::atomic::{
 };
 
 use super::clock_gain;
-use baton_cluster::{
+use baton_protocol::{
     adaptation::Measurement,
-    ids::{Nanos, VoterId},
     pair::{Declaration, LeaseLimit},
     stalls::Stalls,
 };
+use baton_types::ids::{Nanos, VoterId};
 
 /// The state shared by the core and the heartbeat thread. Each field is a single atomic, so no lock
 /// is needed.

@@ -22,7 +22,6 @@ use super::{
     local_files::{self, ClusterFiles, is_missing},
     trial,
 };
-use baton_cluster::ids::Role;
 use baton_config::{self as config, ClusterKey, Config, OldDaemon, duration, with_local_section};
 use baton_host::signal_guard::SignalGuard;
 use baton_joining::{
@@ -33,6 +32,7 @@ use baton_joining::{
     server::{JoinEvent, JoinServer},
 };
 use baton_rollout::admin_key::AdminKey;
+use baton_types::ids::Role;
 
 /// Once the configuration could be written, further members get this long to report their addresses
 /// on the client network. Waiting for all of them would block a script that joins one at a time.

@@ -10,7 +10,6 @@ use std::{
 
 use super::super::exit::CliError;
 use crate::configure::session::Session;
-use baton_cluster::ids::Nanos;
 use baton_config::{self as config, ClusterKey, duration};
 use baton_host::supervisor::Supervisor;
 use baton_joining::{
@@ -20,6 +19,7 @@ use baton_joining::{
     token::{ADDRESSES_MAX, Token},
 };
 use baton_rollout::admin_key::AdminKey;
+use baton_types::ids::Nanos;
 
 /// Options of a command that prints a join token.
 #[derive(Debug, clap::Args)]

@@ -7,7 +7,6 @@ use super::{
     local_files::{LocalArgs, key_at},
 };
 use crate::{exit::CliError, import};
-use baton_cluster::ids::Role;
 use baton_config::{ClusterKey, Config, DEFAULT_PORT, OldDaemon, SecretText};
 use baton_host::process;
 use baton_import::{
@@ -20,6 +19,7 @@ use baton_joining::{
     files,
     invitees::{Invitee, Invitees},
 };
+use baton_types::ids::Role;
 
 const CIB_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -7,9 +7,9 @@ use crate::{
     exit::{CliError, Exit},
     leftovers,
 };
-use baton_cluster::health::shortfall::summarize;
 use baton_resources::{FileEffect, requirements};
 use baton_rollout::{candidate::Candidate, effects::Effect, protocol::Validation};
+use baton_types::health::shortfall::summarize;
 
 /// Prints a [`Validation`] as JSON, or fails with all errors.
 pub(crate) fn check(

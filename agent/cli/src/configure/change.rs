@@ -14,13 +14,11 @@ use super::{
     session::Session,
 };
 use crate::exit::{CliError, Exit};
-use baton_cluster::{
-    entry::{Purpose, Revision, RevisionEntry, RolloutPlan},
-    ids::{MILLISECOND, Nanos, VoterId},
-};
 use baton_config::duration;
 use baton_host::{clock, sanitize};
+use baton_protocol::entry::{Purpose, Revision, RevisionEntry, RolloutPlan};
 use baton_rollout::{bundle::FileEntry, permissions::Permissions};
+use baton_types::ids::{MILLISECOND, Nanos, VoterId};
 
 /// How long to wait for each member, in addition to its health gate. The agents revert a revision
 /// before that.

@@ -10,8 +10,8 @@ use super::{
     session::Session,
 };
 use crate::exit::{CliError, Exit};
-use baton_cluster::entry::{Revision, RevisionEntry};
 use baton_config as config;
+use baton_protocol::entry::{Revision, RevisionEntry};
 use baton_rollout::{bundle::Bundle, diff, document};
 use baton_telemetry::timestamp::format_millis;
 

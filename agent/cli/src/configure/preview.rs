@@ -8,13 +8,10 @@ use baton_api::{
     plan_input::{self, ConfigSource},
     protocol::{Request, Response},
 };
-use baton_cluster::{
-    entry::{Purpose, RolloutPlan},
-    ids::{GroupId, MILLISECOND, Nanos, Role, VoterId},
-    placement::plan,
-};
 use baton_config::ClusterConfig;
 use baton_host::address_book::{self, AddressBook};
+use baton_placement::plan;
+use baton_protocol::entry::{Purpose, RolloutPlan};
 use baton_rollout::{
     bundle::{self, Bundle, FileEntry, satisfies},
     diff,
@@ -22,6 +19,7 @@ use baton_rollout::{
     install,
     protocol::{MemberReply, MemberRequest, Validation},
 };
+use baton_types::ids::{GroupId, MILLISECOND, Nanos, Role, VoterId};
 
 /// How long a node may take to become healthy, unless it has services to start.
 const HEALTH_TIMEOUT: Nanos = 20_000 * MILLISECOND;
@@ -296,7 +294,7 @@ fn check_members(
 /// Returns the groups that would start, stop or move.
 fn placement(session: &Session, config: &ClusterConfig) -> Vec<Effect> {
     let world = plan_input::world(config, Some(&session.status), ConfigSource::File);
-    let describe = |step: &baton_cluster::placement::Step| match (step.from, step.to) {
+    let describe = |step: &baton_placement::Step| match (step.from, step.to) {
         (_, None) => Effect::breaking(format!("group {} stops", step.group)),
         (None, Some(to)) => Effect::harmless(format!("group {} starts on {}", step.group, config.name_of(to))),
         (Some(from), Some(to)) => {

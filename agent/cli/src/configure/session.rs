@@ -14,11 +14,8 @@ use baton_api::{
     protocol::{ErrorKind, Request, Response},
     status::{StatusReport, VoterStatus},
 };
-use baton_cluster::{
-    entry::{Revision, RevisionEntry},
-    ids::{Role, VoterId},
-};
 use baton_config::{self as config, ClusterKey, Config};
+use baton_protocol::entry::{Revision, RevisionEntry};
 use baton_rollout::{
     admin_key::AdminKey,
     bundle::Bundle,
@@ -26,6 +23,7 @@ use baton_rollout::{
     protocol::{MemberReply, MemberRequest, MemberState, Record},
     store,
 };
+use baton_types::ids::{Role, VoterId};
 
 pub(crate) struct Session {
     pub client: Client,

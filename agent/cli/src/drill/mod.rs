@@ -21,15 +21,15 @@ use baton_api::{
     protocol::{Request, Response},
     status::{GroupStatus, VoterStatus},
 };
-use baton_cluster::{
-    ids::{MILLISECOND, Nanos, VoterId},
-    time::nanos,
-};
 use baton_config::{Config, Group, duration};
 use baton_probe::BREAK_NOTICED_AFTER;
 use baton_rollout::{
     drill::{DrillRequest, Fault, Measurement, Target},
     protocol::{MemberReply, MemberRequest},
+};
+use baton_types::{
+    ids::{MILLISECOND, Nanos, VoterId},
+    time::nanos,
 };
 
 /// This is too long for the lease to adapt to it, and shorter than the default grace period.

@@ -3,9 +3,9 @@
 use serde::Serialize;
 
 use crate::terminal;
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_config::duration;
 use baton_rollout::drill::{Measurement, Target};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The status promises when a failover begins. Committing it, announcing the VIP and the client's next probe
 /// may take this much longer.

@@ -9,11 +9,11 @@ use std::{
 
 use super::{Args, POLL_INTERVAL, results};
 use crate::exit::{CliError, Exit};
-use baton_cluster::ids::{MILLISECOND, Nanos};
 use baton_host::clock;
 use baton_probe::{BREAK_NOTICED_AFTER, Meter};
 use baton_rollout::drill::{Measurement, Target};
 use baton_telemetry::timestamp;
+use baton_types::ids::{MILLISECOND, Nanos};
 
 /// A response that is later than usual by less than this is not an interruption.
 const NOTICEABLE: Nanos = 30 * MILLISECOND;

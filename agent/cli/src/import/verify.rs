@@ -13,18 +13,16 @@ use crate::{
     exit::{CliError, Exit},
 };
 use baton_api::plan_input::{self, ConfigSource};
-use baton_cluster::{
-    ids::{Role, VoterId},
-    placement::plan,
-};
 use baton_config::{self as config, Check, ClusterKey, Config, Group, Probe, Route};
 use baton_host::sanitize;
 use baton_netlink::{RequestSocket, address, link, route};
+use baton_placement::plan;
 use baton_resources::{
     ResourceInfo,
     check::{Prober, node_check, score_file},
     requirements,
 };
+use baton_types::ids::{Role, VoterId};
 
 /// Arguments of `baton import verify`.
 #[derive(Debug, clap::Args)]

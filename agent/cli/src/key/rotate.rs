@@ -11,12 +11,12 @@ use crate::{
     configure::session::Session,
     exit::{CliError, Exit},
 };
-use baton_cluster::{
+use baton_protocol::{
     entry::{RevisionEntry, Rotation},
-    ids::VoterId,
-    rollout::KeyPhase,
+    keys::KeyPhase,
 };
 use baton_rollout::protocol::MemberRequest;
+use baton_types::ids::VoterId;
 
 /// How long to wait for an agent that an earlier command has left reloading.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -12,12 +12,10 @@ use crate::{
     exit::{CliError, Exit},
 };
 use baton_api::protocol::Request;
-use baton_cluster::{
-    entry::Purpose,
-    ids::{Role, VoterId},
-};
 use baton_joining::{draft::Machine, invitees::Invitee, links};
+use baton_protocol::entry::Purpose;
 use baton_rollout::document::{self, NewMember};
+use baton_types::ids::{Role, VoterId};
 
 pub(super) fn roll_out(
     session: &mut Session,

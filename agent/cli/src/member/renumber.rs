@@ -16,10 +16,10 @@ use crate::{
     configure::session::Session,
     exit::{CliError, Exit},
 };
-use baton_cluster::entry::Purpose;
 use baton_config::{Config, Voter};
 use baton_host::address_book::{self, AddressBook};
 use baton_joining::{draft::Machine, machine::local_interfaces};
+use baton_protocol::entry::Purpose;
 use baton_rollout::document;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -16,11 +16,9 @@ use baton_api::{
     protocol::{ErrorKind, Request, Response},
     status::StatusReport,
 };
-use baton_cluster::{
-    ids::{GroupId, Role},
-    placement::{Ineligibility, plan},
-};
 use baton_config as config;
+use baton_placement::{Ineligibility, plan};
+use baton_types::ids::{GroupId, Role};
 
 /// How long to wait for a node that may be about to become eligible.
 const TRANSIENT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -6,7 +6,7 @@ use clap::Parser;
 
 use super::{ClusterAccess, EXIT_ERROR, EXIT_NO_SUCH, EXIT_USAGE, ToolResult, parse_options};
 use baton_api::protocol::Request;
-use baton_cluster::state::attributes::SCORE;
+use baton_protocol::state::attributes::SCORE;
 
 /// Sets and shows the attributes of nodes and of the cluster.
 #[derive(Debug, Parser)]

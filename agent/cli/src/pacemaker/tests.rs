@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use baton_cluster::ids::VoterId;
 use baton_resources::ocf::peers::Peer;
+use baton_types::ids::VoterId;
 
 /// Stores attributes as the cluster would, and records each request.
 struct FakeCluster {

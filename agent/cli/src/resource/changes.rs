@@ -13,10 +13,10 @@ use crate::{
     exit::{CliError, Exit},
     table::table_with_header,
 };
-use baton_cluster::ids::VoterId;
 use baton_haproxy::changes::{Key, Part, Report, Setting, Value, describe};
 use baton_host::sanitize::{abridge, mask_controls};
 use baton_rollout::protocol::{MemberReply, MemberRequest, decode};
+use baton_types::ids::VoterId;
 
 const CELL_BYTES_MAX: usize = 200;
 

@@ -14,13 +14,10 @@ use crate::{
     move_group,
 };
 use baton_api::{protocol::Request, status::GroupStatus};
-use baton_cluster::{
-    health::catalog,
-    ids::Nanos,
-    placement::Ineligibility::{self, Arbiter, NotAllowed, Outdated, Unready},
-};
 use baton_config::duration;
+use baton_placement::Ineligibility::{self, Arbiter, NotAllowed, Outdated, Unready};
 use baton_resources::ReplicaOperation;
+use baton_types::{health::catalog, ids::Nanos};
 
 pub(super) struct Replicated {
     pub client: Client,

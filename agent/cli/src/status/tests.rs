@@ -83,7 +83,7 @@ fn long_names_many_ipv6_vips_and_warnings_fit_80_columns() {
         group.vips = (0..20).map(|number| VipStatus { address: address(number), ..group.vips[0].clone() }).collect();
         status
             .findings
-            .push(baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("lb1", "a long warning ".repeat(20)));
+            .push(baton_types::health::catalog::RESOURCE_WARNING.on_machine("lb1", "a long warning ".repeat(20)));
         for verbose in [false, true] {
             let text = render(&status, verbose, Terminal::PLAIN);
             assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");

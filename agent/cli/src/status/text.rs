@@ -6,14 +6,12 @@ use baton_api::{
     health::{self, GroupState, Health, Level, Problem, ResourceTable, Severity},
     status::{GroupStatus, LinkStatus, StatusReport, VoterStatus},
 };
-use baton_cluster::{
-    ids::{Nanos, Role},
-    placement::Ineligibility,
-    reachability::Verdict,
-};
 use baton_config::duration::{self, age};
 use baton_host::wrap;
+use baton_placement::Ineligibility;
+use baton_protocol::reachability::Verdict;
 use baton_telemetry::record::describe_cause;
+use baton_types::ids::{Nanos, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The number of VIPs per group that are shown without `--verbose`.

@@ -11,7 +11,7 @@ use ratatui::{
 
 use super::poller::{MoveRequest, PollerCommand};
 use baton_api::status::{GroupStatus, StatusReport};
-use baton_cluster::ids::Role;
+use baton_types::ids::Role;
 
 /// The state of the dialog. While it is open, it covers the screen and receives all keys.
 #[derive(Clone, Debug, PartialEq, Eq)]

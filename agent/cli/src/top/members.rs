@@ -12,8 +12,8 @@ use baton_api::{
     health::Level,
     status::{LinkStatus, StatusReport, VoterStatus},
 };
-use baton_cluster::ids::Role;
 use baton_config::duration::brief;
+use baton_types::ids::Role;
 
 /// The width of the lease bar in columns.
 const LEASE_BAR_WIDTH: u64 = 10;

@@ -14,9 +14,9 @@ use baton_api::{
     protocol::{Request, Response},
     status::StatusReport,
 };
-use baton_cluster::ids::Incarnation;
 use baton_host::causes::causes;
 use baton_telemetry::event::Event;
+use baton_types::ids::Incarnation;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The poll interval is at least this multiple of the last poll's duration, which limits the load

@@ -98,7 +98,7 @@ fn the_resource_view_follows_the_selected_group() {
 fn control_characters_are_not_rendered() {
     let mut state = state(1);
     state.status.findings.push(
-        baton_cluster::health::catalog::RESOURCE_WARNING
+        baton_types::health::catalog::RESOURCE_WARNING
             .on_machine("lb1", "check: \u{1b}[2J\u{1b}]0;owned\u{7} <b>é\n第"),
     );
     let mut terminal = Terminal::new(TestBackend::new(80, 24)).expect("the test backend cannot fail");
@@ -165,7 +165,7 @@ fn explanation_tracks_the_selection_until_the_pane_changes() {
 fn lower_pane_does_not_scroll_past_its_end() {
     let mut state = state(1);
     state.status.findings = (0..60)
-        .map(|number| baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("lb1", format!("warning {number}.")))
+        .map(|number| baton_types::health::catalog::RESOURCE_WARNING.on_machine("lb1", format!("warning {number}.")))
         .collect();
     state.press(KeyCode::Tab);
     state.press(KeyCode::End);

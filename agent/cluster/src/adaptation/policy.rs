@@ -2,7 +2,7 @@
 //! the delay was a single spell of slow round trips.
 
 use super::{
-    Delay, DelayKind,
+    Delay, DelayKind, GRANULARITY, Limits,
     history::{MEMORY, SPELL_GAP},
 };
 use crate::{
@@ -12,39 +12,6 @@ use crate::{
 
 /// The lease shrinks by a quarter at most this often.
 const SHRINK_INTERVAL: Nanos = 60_000 * MILLISECOND;
-const GRANULARITY: Nanos = 10 * MILLISECOND;
-
-/// How a kind of cluster may adapt its lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
-    /// The longest lease with which a failover takes less than a second.
-    pub ceiling: Nanos,
-}
-
-impl Limits {
-    pub const QUORUM: Self = Self { ceiling: 700 * MILLISECOND };
-    /// The allowance of rule 15 is a little longer than the lease.
-    pub const NETWORK_PAIR: Self = Self { ceiling: 600 * MILLISECOND };
-
-    /// Returns the limits of a kind of cluster, or `None` if its lease never adapts.
-    pub const fn for_cluster(is_pair: bool, uses_network: bool) -> Option<Self> {
-        if !is_pair {
-            Some(Self::QUORUM)
-        } else if uses_network {
-            Some(Self::NETWORK_PAIR)
-        } else {
-            // A pair with fence devices waits for `stall_tolerance`, whatever its lease.
-            None
-        }
-    }
-
-    fn lease_for(self, delay: Delay) -> Nanos {
-        let length = delay.length.min(self.ceiling);
-        // A queue that has begun to fill usually keeps growing.
-        let margin = if delay.kind == DelayKind::RoundTrip { length } else { length / 2 };
-        (length + margin).next_multiple_of(GRANULARITY).min(self.ceiling)
-    }
-}
 
 /// A lease duration, and the delay for which it is longer than the configured one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

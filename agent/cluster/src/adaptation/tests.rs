@@ -4,6 +4,7 @@ use super::*;
 use crate::{
     command::Command,
     entry::Entry,
+    ids::{MILLISECOND, Nanos},
     pair::takeover_time,
     settings::Settings,
     test_bench::{A, ARBITER, B, Bench, proposals},

@@ -5,7 +5,7 @@
 //!
 //! | Module | Question |
 //! | --- | --- |
-//! | [`declaration`] | What do a node's heartbeats promise? |
+//! | [`baton_protocol::pair`] | What do a node's heartbeats promise? |
 //! | [`lease`] | Until when may this node renew its lease? |
 //! | [`precedence`] | If the two nodes cannot share a log, which one serves? |
 //! | [`watch`] | Has the partner's lease certainly ended? |
@@ -15,23 +15,21 @@
 
 use std::time::Duration;
 
+pub(super) use self::situation::{LogAccess, Partner, Situation};
 use self::{beacons::Beacons, lease::OwnLease, precedence::Precedence, targets::Targets, watch::PartnerWatch};
 pub use self::{
     caretaker::Caretaker,
-    declaration::{Declaration, Stance, takeover_ns, takeover_time},
-    lease::{LeaseLimit, acknowledgment_due},
     messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
-    precedence::Merit,
-};
-pub(super) use self::{
-    declaration::{Assurance, Terms},
-    situation::{LogAccess, Partner, Situation},
 };
 use crate::time::Instant;
+pub(super) use baton_protocol::pair::{Assurance, Terms};
+pub use baton_protocol::pair::{
+    Declaration, LeaseLimit, Merit, Stance, acknowledgment_due, takeover_ns, takeover_time,
+};
+use baton_protocol::pair::{OBJECTION_TIME, OLD_PROBE_TIME, hold, notice, objection_time, with_margin};
 
 mod beacons;
 mod caretaker;
-mod declaration;
 mod lease;
 mod messages;
 #[cfg(test)]
@@ -45,8 +43,6 @@ mod watch;
 
 /// For how long a target's answer extends the lease.
 const EXTENSION: Duration = Duration::from_secs(3);
-/// A node objects to a takeover within this time, or has lost its extension.
-const OBJECTION_TIME: Duration = Duration::from_millis(300);
 /// A target that answers this often counts as continuously reachable. Gateways limit their replies.
 const ANSWER_GAP_MAX: Duration = Duration::from_millis(1_500);
 
@@ -130,7 +126,7 @@ impl NetworkTieBreaker {
         commands.extend(self.beacons.step(at, stance, merit));
         commands.extend(self.targets.step(at, self.urgency(at)));
         commands.extend(self.store_records());
-        self.lease.offer(at, Terms::wanted(at, self.targets.response_time(), self.records.partner.is_old));
+        self.lease.offer(at, Terms::wanted(at.lease, self.targets.response_time(), self.records.partner.is_old));
         let limit = self.lease.limit(at, stance, merit, at.is_leaving && self.is_waiver_on_disk);
         let (may_take_over, has_met_rival) = (proof.is_some(), self.precedence.has_met_rival(at, stance));
         Decision { commands, limit, may_take_over, has_outlasted_rival, has_met_rival, wake_at: self.wake_at(at) }
@@ -309,7 +305,7 @@ impl NetworkTieBreaker {
             are_beacons_lost: self.beacons.are_ignored() && !self.records.partner.is_old,
             has_waived: self.has_waived(),
             is_partner_off: self.is_partner_off(),
-            takeover_time: declaration::with_margin(allowance),
+            takeover_time: with_margin(allowance),
         }
     }
 }

@@ -40,37 +40,6 @@ impl PairSettings {
     }
 }
 
-/// Who has Raft's third vote, according to the newest membership in the local log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ThirdVote {
-    #[default]
-    TieBreaker,
-    /// The vote is passing between the tie-breaker and a third machine. An entry needs a majority
-    /// with each of them.
-    Joint,
-    /// A third machine. There is no tie-breaker.
-    Machine,
-}
-
-/// The driver's view of the tie-breaker.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TieBreakerView {
-    pub third: ThirdVote,
-    /// Whether this node casts the tie-breaker vote.
-    pub mine: bool,
-    /// The node that is alone according to the whole local log, including uncommitted entries.
-    pub alone: Option<VoterId>,
-    /// The other node's last incarnation in the whole local log.
-    pub other_incarnation: Incarnation,
-    /// Whether this node has the permission to fence, which means that it has been part of the pair
-    /// since it booted.
-    pub may_fence: bool,
-    /// Whether this node has re-created the cluster, and the other one may still have the old log.
-    pub rejects_log: bool,
-    /// Whether the other node leads with a log that differs from entries that this node has committed.
-    pub is_contradicted: bool,
-}
-
 /// A command that concerns the other node of a pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PairCommand {

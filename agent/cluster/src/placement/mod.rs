@@ -1,5 +1,4 @@
-//! Chooses the owner of each group from eligibility, scores and constraints, and explains the
-//! choice. The leader and `baton plan` both use [`plan()`].
+//! Gives the planner ([`baton_placement`]) its input, and explains where a group runs.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -13,25 +12,14 @@ use crate::{
 };
 
 mod from_context;
-pub mod input;
-mod plan;
-mod relations;
 #[cfg(test)]
 mod tests;
-pub mod text;
-mod working_plan;
 
 pub(super) use self::from_context::{
     needs_plan, plan_for_leaving, plan_input, seeks_node, unplaceable_groups, violated_constraints,
 };
-pub use self::{
-    input::{Amount, Constraints, NodeCapacity, PlanInput},
-    plan::{BetterNode, Obstacle, Placement, PlacementReason, Plan, Step, Wait, obstacles_to_move, plan},
-    relations::colocated,
-};
-pub use crate::health::eligibility::Ineligibility;
 pub(crate) use crate::health::eligibility::is_eligible;
-pub use baton_types::placement::size;
+pub use baton_placement::*;
 
 /// The start of the reason that the target of a move reports when the owner has refused the move.
 pub const OWNER_REFUSAL: &str = "the owner cannot hand over the group now";

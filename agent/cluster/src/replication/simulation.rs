@@ -9,8 +9,8 @@ use super::{
     *,
 };
 use crate::{
-    entry::Entry,
-    ids::{MILLISECOND, Nanos, Role},
+    entry::{Entry, Tenure},
+    ids::{MILLISECOND, Nanos, Role, VoterId},
     state::State,
     test_bench::web,
 };

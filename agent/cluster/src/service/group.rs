@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use self::exchange::{Received, Statement};
 use super::{
-    LocalGroup, Observation, Outage, Owner, OwnerFacts, Resources, Service, ServiceState, Situation, Standing, assess,
+    Change, LocalGroup, Observation, Owner, OwnerFacts, Resources, Service, ServiceState, Situation, Standing, assess,
     ledger::Ledger,
 };
 use crate::{
@@ -16,16 +16,6 @@ use crate::{
     protocol::Protocol,
     time::Instant,
 };
-
-/// Something that the event history must know about a group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
-    Standing(Standing),
-    /// The group has failed on the owner of this epoch.
-    Failed(Epoch, ServiceState),
-    /// An outage ended at this instant.
-    Recovered(Instant, Outage),
-}
 
 /// The time between the previous observation and the present one.
 #[derive(Clone, Debug)]

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::{Downtime, Outage};
+use super::{Downtime, Outage, Standing};
 use crate::{ids::Epoch, time::Instant};
 
 /// The bounds of a long outage may differ by one part in this many.
@@ -57,34 +57,6 @@ pub(super) enum Certainty {
     Known,
     /// The group is down unless a majority has given it to another node without this member.
     Presumed,
-}
-
-/// The state of the accounting, for records and metrics that cannot wait for the end of an outage.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
-    /// The group is not expected to run.
-    #[default]
-    Off,
-    Served(Epoch),
-    /// The downtime grows, as if the group had been down without a break since this instant.
-    Down {
-        since: Instant,
-    },
-    /// The group may be served or not. It was down for `so_far` before.
-    Uncertain {
-        so_far: Duration,
-    },
-}
-
-impl Standing {
-    /// The time for which the group is known to have been down in the present outage.
-    pub const fn downtime_so_far(self, now: Instant) -> Duration {
-        match self {
-            Self::Off | Self::Served(_) => Duration::ZERO,
-            Self::Down { since } => now.since(since),
-            Self::Uncertain { so_far } => so_far,
-        }
-    }
 }
 
 /// An agent that has just started knows nothing about the past.

@@ -4,45 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Outage, Service};
+use super::{Outage, Service, ServiceState};
 use crate::ids::{Epoch, GroupId, Incarnation, Nanos};
-
-/// Whether an owner counts downtime, and why. Every version that sends reports knows these states.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ServiceState {
-    /// The group is not up, but this is no downtime. It may be starting for the first time.
-    #[default]
-    Off,
-    /// Clients are served.
-    Up,
-    /// The group is being assigned or started.
-    Starting,
-    /// Clients are not served, for this reason.
-    Down(String),
-    /// A resource failed on the owner, with this error.
-    Failed(String),
-    /// The owner could not start the group, with this error.
-    StartFailed(String),
-}
-
-impl ServiceState {
-    /// Whether time in this state counts as downtime.
-    pub const fn is_outage(&self) -> bool {
-        !matches!(self, Self::Off | Self::Up)
-    }
-
-    pub(super) const fn is_failure(&self) -> bool {
-        matches!(self, Self::Failed(_) | Self::StartFailed(_))
-    }
-
-    pub fn cause(&self) -> Option<&str> {
-        match self {
-            Self::Off | Self::Up | Self::Starting => None,
-            Self::Down(cause) | Self::Failed(cause) | Self::StartFailed(cause) => Some(cause),
-        }
-    }
-}
 
 /// An owner's report about one group. It has ages, because the members' clocks are not comparable.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -1,9 +1,9 @@
 //! Carries over how long keepalived tolerates a silent master or a link that is down. Baton moves the
 //! VIP much sooner, but keeps the connections for that long.
 
-use baton_cluster::{ids::MILLISECOND, timing::Timing};
 use baton_config::{CONNECTION_GRACE_MAX, DEFAULT_CONNECTION_GRACE};
 use baton_joining::writer::Group;
+use baton_types::{ids::MILLISECOND, timing::Timing};
 
 use super::{NodeConfig, blocks::Statement, checks, matching::Router, trackers};
 use crate::{
@@ -55,7 +55,7 @@ impl Tolerance {
 /// Describes how long clients wait after the owner has died, at the default timing.
 fn failover_time(options: &ImportOptions) -> String {
     let timing = Timing::DEFAULT;
-    let time = if options.network_tie_breaker { baton_cluster::pair::takeover_ns(&timing) } else { timing.hold_ns() };
+    let time = if options.network_tie_breaker { baton_protocol::pair::takeover_ns(&timing) } else { timing.hold_ns() };
     format!("{} ms", time.div_ceil(MILLISECOND))
 }
 

@@ -49,8 +49,8 @@ use super::{
     tie_breaker::is_tie_breaker_entry,
     types::{LogEntry, LogId, Vote},
 };
-use baton_cluster::ids::VoterId;
-use baton_cluster::state::{State, TieBreakerState};
+use baton_protocol::state::{State, TieBreakerState};
+use baton_types::ids::VoterId;
 
 /// An error from opening the log.
 #[derive(Debug, thiserror::Error)]

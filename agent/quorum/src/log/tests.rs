@@ -15,7 +15,7 @@ use openraft::{
 use proptest::prelude::*;
 
 use super::*;
-use baton_cluster::entry::Entry;
+use baton_protocol::entry::Entry;
 
 const ME: VoterId = VoterId(1);
 const SMALL: u64 = 8 << 10;

@@ -21,7 +21,7 @@ use crate::{
     votes::AwaitedVotes,
 };
 use baton_backplane::channel::{Channel, MESSAGE_BYTES_MAX, RpcError};
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// The timeout for a request, which is only a backstop. A request that is repeated while a slow peer still
 /// works on it costs another write. A failed link adds no delay, because the request is also sent on the other

@@ -25,12 +25,9 @@ use crate::{
     types::{LogId, Raft, Snapshot, Vote, node_id},
 };
 use baton_backplane::channel::Handler;
-use baton_cluster::{
-    entry::Entry,
-    ids::{Incarnation, VoterId},
-    pair::ThirdVote,
-};
 use baton_host::repeats::Repeats;
+use baton_protocol::{entry::Entry, raft::ThirdVote};
+use baton_types::ids::{Incarnation, VoterId};
 
 pub(crate) struct RpcService {
     pub me: VoterId,

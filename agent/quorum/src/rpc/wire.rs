@@ -9,7 +9,7 @@ use crate::{
     startup::catch_up::CatchUp,
     types::{Applied, LogId, SnapshotMeta, TypeConfig, Vote},
 };
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 /// The method numbers on the channel.
 pub(crate) mod method {

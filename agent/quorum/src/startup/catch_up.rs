@@ -8,8 +8,8 @@ use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use baton_cluster::ids::Index;
 use baton_host::files::AtomicFile;
+use baton_types::ids::Index;
 
 const FILE: &str = "replacement.json";
 

@@ -25,11 +25,13 @@ use crate::{
     types::{LogEntry, LogId, node_id},
 };
 use baton_backplane::channel::{Channel, RpcError};
-use baton_cluster::{
+use baton_protocol::{
     entry::{Entry, TieBreakerEntry},
+    state::REPLACEMENT_STEP,
+};
+use baton_types::{
     ids::{Incarnation, Nanos, Role, VoterId},
     names,
-    state::REPLACEMENT_STEP,
     timing::majority,
 };
 

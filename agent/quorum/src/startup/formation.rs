@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 
 /// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is
 /// waiting for.

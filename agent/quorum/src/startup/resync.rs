@@ -19,7 +19,7 @@ use crate::{
     rpc::wire::{self, IdentityQuery, IdentityResponse, method},
 };
 use baton_backplane::channel::Channel;
-use baton_cluster::ids::{Incarnation, VoterId};
+use baton_types::ids::{Incarnation, VoterId};
 
 /// How long a rebooted node that is alone according to its log tries to ask its peer whether it was
 /// overruled.

@@ -10,7 +10,7 @@ use std::{
 };
 
 use baton_backplane::channel::{Channel, ChannelConfig, Incoming, MESSAGE_BYTES_MAX, RpcError};
-use baton_cluster::ids::VoterId;
+use baton_types::ids::VoterId;
 use bytes::Bytes;
 use tokio::sync::Semaphore;
 

@@ -3,11 +3,9 @@
 use std::time::Duration;
 
 use crate::support::{COUNTER_VOTER, Cluster, barrier, wait};
-use baton_cluster::{
-    entry::Entry,
-    ids::{GroupId, VoterId},
-};
+use baton_protocol::entry::Entry;
 use baton_quorum::{ElectError, ProposeError, QuorumError, state_machine::AppliedEvent};
+use baton_types::ids::{GroupId, VoterId};
 
 #[tokio::test]
 async fn a_leader_is_elected_and_every_voter_applies_what_a_follower_proposed() {

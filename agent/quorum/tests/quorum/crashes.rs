@@ -2,11 +2,11 @@
 
 use std::fs;
 
-use baton_cluster::ids::VoterId;
 use baton_quorum::{
     log::{Log, LogConfig, SEGMENT_BYTES},
     types::{LogEntry, LogId},
 };
+use baton_types::ids::VoterId;
 use openraft::{
     CommittedLeaderId, EntryPayload,
     storage::{RaftLogStorage, RaftLogStorageExt},

@@ -10,8 +10,8 @@ use std::{
 
 use crate::support::{Cluster, Launcher, Voter, barrier, wait};
 use baton_backplane::channel::Channel;
-use baton_cluster::ids::VoterId;
 use baton_quorum::Quorum;
+use baton_types::ids::VoterId;
 use bytes::Bytes;
 
 const ROUNDS: u64 = 2000;

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use baton_cluster::{
+use baton_protocol::{
     entry::{Entry, TieBreakerEntry},
-    ids::{GroupId, Role, VoterId},
-    pair::ThirdVote,
+    raft::ThirdVote,
 };
 use baton_quorum::{ElectError, QuorumError, TieBreakerError, prepare_resync};
+use baton_types::ids::{GroupId, Role, VoterId};
 use tokio::time::timeout;
 
 use super::support::{Cluster, barrier, wait};

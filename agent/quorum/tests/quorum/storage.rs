@@ -1,11 +1,11 @@
 //! Runs openraft's storage test suite against the log and the state machine.
 
-use baton_cluster::ids::VoterId;
 use baton_quorum::{
     log::{Log, LogConfig, SEGMENT_BYTES},
     state_machine::StateMachine,
     types::{StorageError, TypeConfig},
 };
+use baton_types::ids::VoterId;
 use openraft::{
     StorageIOError,
     testing::{StoreBuilder, Suite},

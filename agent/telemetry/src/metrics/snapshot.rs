@@ -2,7 +2,7 @@
 
 use super::ConnectionMetrics;
 use crate::{histogram::Log2Histogram, run::GroupRun};
-use baton_cluster::ids::{Epoch, Index, Nanos};
+use baton_types::ids::{Epoch, Index, Nanos};
 
 #[derive(Clone, Debug, Default)]
 pub struct MetricsSnapshot {
@@ -131,7 +131,7 @@ pub struct GroupMetrics {
     /// Whether the gate on this node passes the group's packets.
     pub serving: bool,
     /// Whether the group is served anywhere in the cluster.
-    pub state: baton_cluster::service::Service,
+    pub state: baton_protocol::service::Service,
     /// The number of VIPs.
     pub vips: usize,
     /// The number of packets that the gate dropped, by place, such as "ingress" or "egress".

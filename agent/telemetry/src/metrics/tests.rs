@@ -10,7 +10,7 @@ use crate::{
     record::PhaseName,
     run::{GroupRun, ResourceState, RunState},
 };
-use baton_cluster::entry::Cause;
+use baton_protocol::entry::Cause;
 
 fn full_snapshot() -> (MetricsSnapshot, Stats) {
     let mut h = Log2Histogram::default();
@@ -48,7 +48,7 @@ fn full_snapshot() -> (MetricsSnapshot, Stats) {
         owner: Some("lb1".into()),
         epoch: 3,
         serving: true,
-        state: baton_cluster::service::Service::Failed,
+        state: baton_protocol::service::Service::Failed,
         vips: 2,
         gate_drops: vec![("ingress", 4), ("egress", 0)],
         steering: vec![("to_peer", 7)],

@@ -1,7 +1,7 @@
 //! Tests the construction and the text of notices.
 
 use super::*;
-use baton_cluster::entry::{AbortReason, DrainSummary};
+use baton_protocol::entry::{AbortReason, DrainSummary};
 
 #[test]
 fn labels_are_the_names_in_json() {

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::timeline::Stage;
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 
 /// A phase of a failover, which is also the `phase` label of the duration metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

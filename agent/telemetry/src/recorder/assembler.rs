@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use crate::{mark::Mark, record::PhaseName};
-use baton_cluster::{
-    command::ClusterEvent,
+use baton_protocol::{
     entry::{Cause, FenceProof, MoveReason},
-    ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
+    event::ClusterEvent,
 };
+use baton_types::ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId};
 
 /// How long a draft waits for marks that may never arrive, such as the first client packet. The
 /// time counts from the last change of owner, or from the end of the new owner's start.

@@ -3,12 +3,11 @@
 use std::{fs, io::Write as _, time::Instant};
 
 use super::*;
-use baton_cluster::{
+use baton_protocol::{
     entry::AdminFlag,
-    ids::Epoch,
     service::{Outage, ServiceState},
-    time,
 };
+use baton_types::{ids::Epoch, time};
 
 const A: VoterId = VoterId(1);
 const B: VoterId = VoterId(2);

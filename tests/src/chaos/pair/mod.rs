@@ -8,8 +8,8 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use baton_cluster::{ids::Nanos, time::nanos};
 use baton_host::clock;
+use baton_types::{ids::Nanos, time::nanos};
 
 pub use self::schedule::KINDS;
 use self::schedule::{Episode, Kind, Network, Role, schedule};

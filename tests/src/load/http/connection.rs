@@ -5,7 +5,7 @@ use std::{
     net::SocketAddr,
 };
 
-use baton_cluster::ids::Nanos;
+use baton_types::ids::Nanos;
 use mio::{Interest, Registry, Token, net::TcpStream};
 
 use super::super::{

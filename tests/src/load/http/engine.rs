@@ -9,8 +9,8 @@ use std::{
 };
 
 use anyhow::Result;
-use baton_cluster::ids::Nanos;
 use baton_host::clock;
+use baton_types::ids::Nanos;
 use mio::{Events, Poll, Token};
 
 use super::{

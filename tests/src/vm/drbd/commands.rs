@@ -9,17 +9,15 @@ use std::{
 };
 
 use anyhow::{Context as _, Result, bail, ensure};
-use baton_cluster::{
-    entry::Writer,
-    ids::{GroupId, VoterId},
-};
 use baton_netlink::drbd::{Drbd as Kernel, state::Role};
+use baton_protocol::entry::Writer;
 use baton_resources::drbd::config;
 use baton_resources::fencing::Target;
 use baton_resources::{
     Context, Notifier, Operation, PeerNodes, Promotable as _, Readiness, Replicated as _, Resource, ResourceInfo,
     Standby as _, Timeouts, Work, drbd::Drbd,
 };
+use baton_types::ids::{GroupId, VoterId};
 
 use crate::vm::remote_resource;
 

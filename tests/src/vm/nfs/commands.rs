@@ -4,9 +4,9 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::{Result, bail};
-use baton_cluster::ids::GroupId;
 use baton_resources::filesystem::config::{self, Busy, Fsck};
 use baton_resources::{Context, Operation, PeerNodes, Resource, ResourceInfo, Timeouts, Work, filesystem::Filesystem};
+use baton_types::ids::GroupId;
 
 use super::MOUNT;
 use crate::vm::remote_resource;

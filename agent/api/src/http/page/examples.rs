@@ -13,10 +13,8 @@ use crate::{
     risks,
     status::{Liveness, StatusReport},
 };
-use baton_cluster::{
-    entry::{Cause, MoveReason},
-    placement::Ineligibility,
-};
+use baton_placement::Ineligibility;
+use baton_protocol::entry::{Cause, MoveReason};
 use baton_telemetry::{event::Event, record::FailoverRecord, run::RunState};
 
 /// An HAProxy pair with an arbiter, as lb1 sees it.

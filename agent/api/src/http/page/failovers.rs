@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use crate::html::Html;
-use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     event::Event,
     record::{FailoverRecord, PhaseName},
     timeline::{RecordBatch, Stage, batch_records, ticks},
     timestamp,
 };
+use baton_types::ids::Nanos;
 
 const FAILOVERS_MAX: usize = 6;
 const OTHER_EVENTS_MAX: usize = 12;

@@ -4,11 +4,11 @@
 //! near the lease duration can make the lease expire.
 
 use crate::{html::Html, status::StatusReport};
-use baton_cluster::ids::Nanos;
 use baton_telemetry::{
     histogram::{BUCKETS, Log2Histogram},
     metrics::{LinkMetrics, MetricsSnapshot},
 };
+use baton_types::ids::Nanos;
 
 /// The scale starts at 2^10 ns (about 1 µs) and has one column per bucket.
 const FIRST_BUCKET: usize = 10;

@@ -6,7 +6,7 @@ use crate::{
     html::Html,
     status::{LeaseMargin, LinkStatus, Liveness, StatusReport, VoterStatus},
 };
-use baton_cluster::ids::{Nanos, Role};
+use baton_types::ids::{Nanos, Role};
 
 /// The number of groups that are listed in their owner's box. The rest are only counted.
 const LISTED_MAX: usize = 6;

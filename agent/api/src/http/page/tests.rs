@@ -6,13 +6,13 @@ use crate::{
     risks::{Outcome, Risk},
     status::{GroupStatus, Liveness, StatusReport},
 };
-use baton_cluster::ids::{GroupId, Role};
 use baton_telemetry::{
     histogram::Log2Histogram,
     metrics::{LinkMetrics, PeerMetrics},
     notice::{Notice, NoticeKind},
     record::FailoverRecord,
 };
+use baton_types::ids::{GroupId, Role};
 
 fn record(group: &str, detail: &str) -> FailoverRecord {
     let line = r#"{"seq":4,"recorded_by":"v1","group":"G","epoch":8,"cause":"silent","from":"v1","to":"v2","wall_ns":1,"total_ns":70,
@@ -61,7 +61,7 @@ fn untrusted_text_is_escaped_everywhere() {
     report.leader = Some(EVIL.into());
     report.version = EVIL.into();
     report.findings = [EVIL.into(), format!("`{EVIL}`")]
-        .map(|text| baton_cluster::health::catalog::RESOURCE_WARNING.on_machine("v1", text))
+        .map(|text| baton_types::health::catalog::RESOURCE_WARNING.on_machine("v1", text))
         .into();
     let evil = || EVIL.to_owned();
     report.risks = vec![Risk {

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    LeaseLimit, LogAccess, NetworkCommand, NetworkEvent, NetworkTieBreaker, Partner, Records, Situation, Stance,
-    declaration::hold,
+    LeaseLimit, LogAccess, NetworkCommand, NetworkEvent, NetworkTieBreaker, Partner, Records, Situation, Stance, hold,
 };
 use crate::{
     ids::{Nanos, VoterId},

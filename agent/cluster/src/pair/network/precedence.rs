@@ -2,9 +2,9 @@
 
 use std::{cmp::Reverse, mem, time::Duration};
 
-use serde::{Deserialize, Serialize};
+use baton_protocol::pair::Clients;
 
-use super::{Beacon, LogAccess, Situation, Stance, beacons};
+use super::{Beacon, LogAccess, Merit, Situation, Stance, beacons};
 use crate::{ids::Nanos, time::Instant};
 
 /// For how long the stance in a beacon counts.
@@ -13,35 +13,6 @@ const BEACON_LIFETIME: Duration = beacons::INTERVAL.saturating_add(Duration::fro
 const DEAF_AFTER: Duration = Duration::from_millis(400);
 /// The connections of a node that is cut off outlast the default grace period at most.
 const CLIENTS_LEAVE_AFTER: Duration = Duration::from_secs(3);
-
-/// Decides between two nodes that are both alone. The fields are compared in order, and the greater one wins.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Merit {
-    pub(super) clients: Clients,
-    /// Whether the node owned a group before.
-    pub(super) was_owner: bool,
-}
-
-/// When clients have reached a node since it became alone.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Clients {
-    Never = 1,
-    Earlier,
-    Recently,
-}
-
-impl Merit {
-    /// Returns three bits that are never all zero.
-    pub(super) fn encode(self) -> u8 {
-        (self.clients as u8) << 1 | u8::from(self.was_owner)
-    }
-
-    pub(super) fn decode(bits: u8) -> Option<Self> {
-        let mut all = [Clients::Never, Clients::Earlier, Clients::Recently].into_iter();
-        Some(Self { clients: all.find(|clients| *clients as u8 == bits >> 1)?, was_owner: bits & 1 != 0 })
-    }
-}
 
 /// What the partner has last said about itself.
 #[derive(Clone, Copy, Debug)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Assurance, Declaration, acknowledgment_due, declaration};
+use super::{Assurance, Declaration, acknowledgment_due};
 use crate::{
     ids::{Nanos, VoterId},
     time::{Instant, nanos},
@@ -82,7 +82,7 @@ pub(in crate::pair) enum LogAccess {
 impl Situation {
     /// Returns how long it takes to notice that the partner is silent.
     pub fn hold(&self) -> Duration {
-        declaration::hold(self.lease)
+        super::hold(self.lease)
     }
 
     pub fn misses_acknowledgments(&self) -> bool {
@@ -95,7 +95,7 @@ impl Situation {
         if self.acknowledged == 0 {
             return Instant::BOOT;
         }
-        self.instant_of(self.acknowledged) + declaration::notice(self.lease) * 8 / 5
+        self.instant_of(self.acknowledged) + super::notice(self.lease) * 8 / 5
     }
 
     /// Whether the partner receives this node's stance in its heartbeats.

@@ -120,7 +120,7 @@ fn a_partner_of_an_earlier_version_gets_its_longer_lease_and_its_whole_extension
     assert!(takeover_ms(node, 500, old).unwrap() > 500 + 3_050 * 13 / 10);
     let of_version_4 = Declaration::decode(Stance::Serving as u16 | 1 << 6).unwrap();
     assert_eq!(of_version_4.assurance(LEASE, false).allowance.as_millis(), 98);
-    let terms = Terms::wanted(&paired(0), Duration::from_secs(1), true);
+    let terms = Terms::wanted(paired(0).lease, Duration::from_secs(1), true);
     assert!(terms.allowance(LEASE) <= Assurance::of_old_version(LEASE).allowance);
 }
 

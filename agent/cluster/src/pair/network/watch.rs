@@ -10,8 +10,8 @@
 use std::time::Duration;
 
 use super::{
-    ANSWER_GAP_MAX, Assurance, EXTENSION, NetworkCommand, Partner, Records, Responder, Situation, Terms,
-    declaration::{OLD_PROBE_TIME, notice, objection_time, with_margin},
+    ANSWER_GAP_MAX, Assurance, EXTENSION, NetworkCommand, OLD_PROBE_TIME, Partner, Records, Responder, Situation,
+    Terms, notice, objection_time, with_margin,
 };
 use crate::{ids::Nanos, reachability::prober::ROUNDS, time::Instant};
 

@@ -14,11 +14,9 @@ use std::{
 };
 
 use baton_backplane::channel::{Channel, ChannelConfig, Incoming};
-use baton_cluster::{
-    entry::Entry,
-    ids::{Incarnation, Index, MILLISECOND, Role, VoterId},
-};
+use baton_protocol::entry::Entry;
 use baton_quorum::{Quorum, QuorumConfig, QuorumError, incarnation, state_machine::AppliedEvents};
+use baton_types::ids::{Incarnation, Index, MILLISECOND, Role, VoterId};
 
 /// A voter that exists only in the cluster state. Tests use its incarnation as a counter.
 pub const COUNTER_VOTER: u8 = 7;

@@ -13,12 +13,12 @@ impl State {
         self.replication.get(group)?.get(resource)
     }
 
-    pub(crate) fn replica_sets(&self, group: &GroupId) -> impl Iterator<Item = &ReplicaSet> {
+    pub fn replica_sets(&self, group: &GroupId) -> impl Iterator<Item = &ReplicaSet> {
         self.replication.get(group).into_iter().flat_map(|sets| sets.values())
     }
 
     /// Whether the group has a database that no node has served yet. A node that passes it on has not failed.
-    pub(crate) fn awaits_first_primary(&self, group: &GroupId) -> bool {
+    pub fn awaits_first_primary(&self, group: &GroupId) -> bool {
         self.replication.contains_key(group) && self.replica_sets(group).all(|set| set.primary.is_none())
     }
 

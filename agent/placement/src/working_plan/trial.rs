@@ -2,14 +2,12 @@
 
 use super::WorkingPlan;
 use crate::{
-    health::eligibility::permits_failover,
+    Ineligibility,
     ids::VoterId,
-    placement::{
-        Ineligibility,
-        input::{Group, PinReason},
-        plan::Obstacle,
-        relations::Bundle,
-    },
+    input::{Group, PinReason},
+    permits_failover,
+    plan::Obstacle,
+    relations::Bundle,
 };
 
 /// The result of placing one bundle on one node.

@@ -155,11 +155,7 @@ fn sort_by_priority(input: &PlanInput, groups: &[&Group], apart: &[Vec<usize>], 
     bundles.sort_by_cached_key(|b| {
         let size = share(b.needs.cpu, cpu).max(share(b.needs.memory, memory));
         let anti_colocated = b.members.iter().any(|m| !apart[*m].is_empty());
-        let open = groups[b.lead()]
-            .ineligible
-            .values()
-            .filter(|why| crate::health::eligibility::permits_failover(why))
-            .count();
+        let open = groups[b.lead()].ineligible.values().filter(|why| crate::permits_failover(why)).count();
         (Reverse(size), if anti_colocated { open } else { usize::MAX }, b.members.iter().min().copied())
     });
 }

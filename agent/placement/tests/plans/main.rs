@@ -1,7 +1,7 @@
 //! Golden tests of the planner. Each file has an input, an event, the expected plan, and a sentence
 //! that states what it shows.
 //!
-//! `BATON_BLESS=1 cargo test -p baton-cluster --test placement` writes the actual plans into the
+//! `BATON_BLESS=1 cargo test -p baton-placement` writes the actual plans into the
 //! files. Review the diff before you commit it.
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "a test fails by panicking")]
 #![allow(clippy::disallowed_methods, reason = "the cases are files")]
@@ -14,7 +14,7 @@ use std::{collections::BTreeMap, fs, path::PathBuf};
 use case::Case;
 
 fn files() -> Vec<PathBuf> {
-    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/placement/cases");
+    let dir = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/plans/cases");
     let mut files: Vec<PathBuf> = fs::read_dir(dir).unwrap().map(|e| e.unwrap().path()).collect();
     files.sort();
     files
@@ -62,8 +62,8 @@ fn every_case_has_a_distinct_reason_and_converges() {
             panic!("{} and {} have the same reason", file.display(), other.display());
         }
         if case.settles() {
-            let plan = baton_cluster::placement::plan(&case.input);
-            let again = baton_cluster::placement::plan(&case.input.after(&plan));
+            let plan = baton_placement::plan(&case.input);
+            let again = baton_placement::plan(&case.input.after(&plan));
             assert!(again.steps.is_empty(), "{}: then {:#?}", file.display(), again.steps);
         }
     }

@@ -21,7 +21,7 @@ pub struct PlanInput {
 // Hypothetical changes, for `baton plan` and the tests.
 impl PlanInput {
     /// Treats a node as ready for these groups, as a forced move does.
-    pub(crate) fn accept_degraded(&mut self, node: VoterId, groups: &[GroupId]) {
+    pub fn accept_degraded(&mut self, node: VoterId, groups: &[GroupId]) {
         for id in groups {
             if let Some(obstacles) = self.groups.get_mut(id).and_then(|group| group.ineligible.get_mut(&node)) {
                 obstacles.retain(|obstacle| *obstacle != Ineligibility::Unready);

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use baton_cluster::{
-    ids::{GroupId, VoterId},
-    placement::{
-        Amount, Constraints, Ineligibility, NodeCapacity, PlanInput,
-        input::{Failback, Group, Node, PinReason},
-        obstacles_to_move, plan, size, text,
-    },
+use baton_placement::{
+    Amount, Constraints, Ineligibility, NodeCapacity, PlanInput,
+    input::{Failback, Group, Node, PinReason},
+    obstacles_to_move, plan, size, text,
 };
+use baton_types::ids::{GroupId, VoterId};
 use serde::Deserialize;
 
 #[derive(Deserialize)]

@@ -4,19 +4,21 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Merit, OBJECTION_TIME, Situation};
+use super::Merit;
 use crate::{
     ids::{MILLISECOND, Nanos},
     time::nanos,
     timing::Timing,
 };
 
+/// A node objects to a takeover within this time, or has lost its extension.
+pub const OBJECTION_TIME: Duration = Duration::from_millis(300);
 const PROBE_TIME_MIN: Duration = Duration::from_millis(10);
 const PROBE_LEVEL_MAX: u8 = 7;
 /// Earlier versions have the length of a probation in these bits, and read this value as none.
 const CURRENT_VERSION: u16 = 3;
 /// The fixed probe time of versions that make no declarations.
-pub(super) const OLD_PROBE_TIME: Duration = Duration::from_millis(150);
+pub const OLD_PROBE_TIME: Duration = Duration::from_millis(150);
 
 /// A node's claim to serve. The greater one has precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,7 +38,7 @@ pub enum Stance {
 }
 
 impl Stance {
-    pub(super) fn decode(bits: u8) -> Option<Self> {
+    pub fn decode(bits: u8) -> Option<Self> {
         let all = [Self::Withdrawn, Self::Unfit, Self::Idle, Self::Interrupted, Self::Serving, Self::Alone];
         all.into_iter().find(|stance| *stance as u8 == bits)
     }
@@ -44,17 +46,17 @@ impl Stance {
 
 /// What a node will do when its partner's acknowledgments stop.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(in crate::pair) struct Terms {
+pub struct Terms {
     /// Each level doubles the probe time.
-    pub(super) probe_level: u8,
+    pub probe_level: u8,
 }
 
 impl Terms {
     /// Returns the terms that fit the targets' response time.
-    pub(super) fn wanted(at: &Situation, response_time: Duration, partner_is_old: bool) -> Self {
+    pub fn wanted(lease: Duration, response_time: Duration, partner_is_old: bool) -> Self {
         let mut terms = Self::default();
-        while terms.probe_level < PROBE_LEVEL_MAX && terms.probe_time(at.lease) < response_time * 3 / 2 {
-            if partner_is_old && 2 * terms.probe_time(at.lease) > OLD_PROBE_TIME + at.lease {
+        while terms.probe_level < PROBE_LEVEL_MAX && terms.probe_time(lease) < response_time * 3 / 2 {
+            if partner_is_old && 2 * terms.probe_time(lease) > OLD_PROBE_TIME + lease {
                 break;
             }
             terms.probe_level += 1;
@@ -63,28 +65,28 @@ impl Terms {
     }
 
     /// Returns the time that a target has for its first answer.
-    pub(super) fn probe_time(self, lease: Duration) -> Duration {
+    pub fn probe_time(self, lease: Duration) -> Duration {
         PROBE_TIME_MIN.max(lease * 2 / 3) * (1 << self.probe_level)
     }
 
     /// Returns how long the lease lasts after the last acknowledged heartbeat was sent.
-    pub(super) fn allowance(self, lease: Duration) -> Duration {
+    pub fn allowance(self, lease: Duration) -> Duration {
         notice(lease) + self.probe_time(lease)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
-    pub(crate) stance: Stance,
+    pub stance: Stance,
     /// A node that is alone and may extend has the default terms, and sends its [`Merit`] in their place.
-    pub(in crate::pair) terms: Terms,
+    pub terms: Terms,
     /// Whether the node misses its partner's acknowledgments, and may have or get an extension.
-    pub(super) may_extend: bool,
+    pub may_extend: bool,
     /// Whether the node is stopping, and will not take over before it has rejoined its partner.
-    pub(in crate::pair) waives: bool,
+    pub waives: bool,
     /// Versions before 0.5 have a longer allowance, and keep an extension even if they cannot object.
     #[serde(default)]
-    pub(super) is_current: bool,
+    pub is_current: bool,
 }
 
 impl Declaration {
@@ -107,11 +109,11 @@ impl Declaration {
         })
     }
 
-    pub(super) fn merit(self, is_alone: bool) -> Option<Merit> {
+    pub fn merit(self, is_alone: bool) -> Option<Merit> {
         if self.is_current && self.may_extend && is_alone { Merit::decode(self.terms.probe_level) } else { None }
     }
 
-    pub(in crate::pair) fn assurance(self, lease: Duration, is_alone: bool) -> Assurance {
+    pub fn assurance(self, lease: Duration, is_alone: bool) -> Assurance {
         let terms = if self.merit(is_alone).is_some() { Terms::default() } else { self.terms };
         let allowance = if self.is_current { terms.allowance(lease) } else { hold(lease) + terms.probe_time(lease) };
         Assurance { allowance, may_extend: self.may_extend }
@@ -120,9 +122,9 @@ impl Declaration {
 
 /// What the last heartbeat of a partner says about its lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::pair) struct Assurance {
-    pub(super) allowance: Duration,
-    pub(super) may_extend: bool,
+pub struct Assurance {
+    pub allowance: Duration,
+    pub may_extend: bool,
 }
 
 impl Assurance {
@@ -133,22 +135,22 @@ impl Assurance {
     }
 }
 
-pub(super) fn hold(lease: Duration) -> Duration {
+pub fn hold(lease: Duration) -> Duration {
     Duration::from_nanos(Timing::of(0, nanos(lease)).hold_ns())
 }
 
 /// Returns the time after which a node asks a target. By default, two acknowledgments are missing then.
-pub(super) fn notice(lease: Duration) -> Duration {
+pub fn notice(lease: Duration) -> Duration {
     lease * 2 / 5
 }
 
 /// Returns how long a node has to object. That covers at least the stalls that the lease tolerates.
-pub(super) fn objection_time(lease: Duration) -> Duration {
+pub fn objection_time(lease: Duration) -> Duration {
     OBJECTION_TIME.max(Terms::default().allowance(lease))
 }
 
 /// Adds the margin for a partner's clock that is 22.6% slow (rule 2).
-pub(super) fn with_margin(time: Duration) -> Duration {
+pub fn with_margin(time: Duration) -> Duration {
     time * 13 / 10
 }
 

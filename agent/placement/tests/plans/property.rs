@@ -3,14 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use baton_cluster::{
-    ids::{GroupId, VoterId},
-    placement::{
-        Amount, Constraints, Ineligibility, NodeCapacity, Plan, PlanInput,
-        input::{Failback, Group, Node},
-        plan,
-    },
+use baton_placement::{
+    Amount, Constraints, Ineligibility, NodeCapacity, Plan, PlanInput,
+    input::{Failback, Group, Node},
+    plan,
 };
+use baton_types::ids::{GroupId, VoterId};
 use proptest::prelude::*;
 
 /// The random numbers from which a group is built.

@@ -44,7 +44,7 @@ impl MoveReason {
 
 #[cfg(test)]
 mod tests {
-    use crate::{entry::Entry, test_bench::web};
+    use crate::{entry::Entry, ids::GroupId};
 
     use super::*;
 
@@ -57,7 +57,7 @@ mod tests {
         ] {
             let text = format!(r#"{{"Prepare":{{"group":"web","epoch":3,"to":2,"to_incarnation":7{key}}}}}"#);
             let entry = Entry::Prepare {
-                group: web(),
+                group: GroupId::new("web"),
                 epoch: 3,
                 to: crate::ids::VoterId(2),
                 to_incarnation: 7,

@@ -7,7 +7,7 @@
 macro_rules! mutations {
     ($($(#[$doc:meta])* $variant:ident = $name:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub(crate) enum Mutation {
+        pub enum Mutation {
             $($(#[$doc])* $variant,)*
         }
 
@@ -115,12 +115,12 @@ pub struct Mutations {
 
 impl Mutations {
     #[cfg(any(test, feature = "mutations"))]
-    pub(crate) fn has(self, mutation: Mutation) -> bool {
+    pub fn has(self, mutation: Mutation) -> bool {
         self.active == Some(mutation)
     }
 
     #[cfg(not(any(test, feature = "mutations")))]
-    pub(crate) const fn has(self, _: Mutation) -> bool {
+    pub const fn has(self, _: Mutation) -> bool {
         false
     }
 }

@@ -118,12 +118,7 @@ impl State {
     }
 
     /// Like [`State::apply`], with the simulation's mutations.
-    pub(crate) fn apply_with(
-        &mut self,
-        index: Index,
-        entry: &Entry,
-        mutations: Mutations,
-    ) -> Result<Vec<Effect>, Refusal> {
+    pub fn apply_with(&mut self, index: Index, entry: &Entry, mutations: Mutations) -> Result<Vec<Effect>, Refusal> {
         let effects = apply::apply(self, index, entry, mutations)?;
         if let Some(alone) = &mut self.alone {
             alone.changes = alone.changes.max(Changes::of(entry));
@@ -312,7 +307,7 @@ impl State {
     }
 
     /// Returns the node that is alone, if `me` is the other node of the pair.
-    pub(crate) fn peer_running_alone(&self, me: VoterId) -> Option<VoterId> {
+    pub fn peer_running_alone(&self, me: VoterId) -> Option<VoterId> {
         let pair = self.pair().filter(|pair| pair.contains(&me));
         self.alone.map(|alone| alone.node).filter(|node| *node != me && pair.is_some())
     }
@@ -396,13 +391,13 @@ impl State {
     }
 
     /// Returns the index of the last entry that marked the replica as outdated.
-    pub(crate) fn outdated_since(&self, group: &GroupId, node: VoterId) -> Option<Index> {
+    pub fn outdated_since(&self, group: &GroupId, node: VoterId) -> Option<Index> {
         self.storage.get(group)?.outdated.get(&node).copied()
     }
 
     /// Checks that no outdated replica, membership change or admin flag forbids giving the group to
     /// the node.
-    pub(crate) fn check_assignable(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
+    pub fn check_assignable(&self, group: &GroupId, to: VoterId) -> Result<(), Refusal> {
         if self.outdated(group, to) {
             return Err(Refusal::Outdated(group.clone(), to));
         }
