@@ -252,6 +252,13 @@ fn maintenance_mode_prevents_fencing() -> Result<()> {
     Ok(())
 }
 
+/// Checks that a node serves beyond the time limit of its restart helper. The new agent must start within that
+/// limit, which takes three seconds on a busy machine.
+fn restart_and_outlast_the_helper(scene: &Scene, node: usize) -> Result<()> {
+    Baton::command(&scene.lab, &scene.lab.nodes[node], &["restart", "--no-wait", "--within", "10s"])?;
+    assert_keeps_serving(scene, node, Duration::from_secs(12))
+}
+
 #[test]
 fn an_owner_keeps_serving_and_may_still_fence_after_reloads_with_a_dead_peer() -> Result<()> {
     let _lock = Exclusive::take()?;
@@ -261,8 +268,7 @@ fn an_owner_keeps_serving_and_may_still_fence_after_reloads_with_a_dead_peer() -
     pair.scene.system.kill(pair.standby.0)?;
     for _ in 0..2 {
         wait_for_warning(&pair.scene, &node, "could not be fenced")?;
-        pair.run(&node, &["restart", "--no-wait", "--within", "3s"])?;
-        assert_keeps_serving(&pair.scene, owner, QUIET_PERIOD + QUIET_PERIOD / 2)?;
+        restart_and_outlast_the_helper(&pair.scene, owner)?;
     }
     power::set_broken(&pair.scene.lab, false)?;
     wait_until_alone(&pair.scene, owner)?;
@@ -278,8 +284,7 @@ fn an_owner_keeps_serving_after_a_reload_while_the_disk_of_its_peer_hangs() -> R
     let owner = scene.wait_until_steady(TIMEOUT)?;
     wait_until_paired(&scene)?;
     let halted = FrozenFilesystem::new(&Baton::data_dir(&scene.lab, &scene.lab.nodes[1 - owner]))?;
-    Baton::command(&scene.lab, &scene.lab.nodes[owner], &["restart", "--no-wait", "--within", "4s"])?;
-    assert_keeps_serving(&scene, owner, Duration::from_secs(6))?;
+    restart_and_outlast_the_helper(&scene, owner)?;
     drop(halted);
     ensure!(scene.wait_until_steady(TIMEOUT)? == owner, "the owner has changed");
     Ok(())
