@@ -187,24 +187,45 @@ fn the_crash_of_a_physical_machine_ends_the_delay_and_the_grace_period() -> Resu
     clients.wait_until_recovered(TIMEOUT)
 }
 
+/// Starts a network pair whose first node serves.
+fn start_physical_pair(name: &str) -> Result<Scene> {
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?;
+    let builder = builder.with_gateway()?.with_load(Proxied::BySystem);
+    hardware::imitate(&builder.lab, Wiring::TwoCards)?;
+    let agents = calm().network_pair().with_group_settings("prefer = { lb1 = 10 }\nstickiness = 0\nfailback = true");
+    let mut scene = builder.start(Box::new(agents.with_haproxy("")))?;
+    wait::until(TIMEOUT, "the preferred node to serve", || Ok(scene.wait_until_steady(TIMEOUT)? == 0))?;
+    Ok(scene)
+}
+
 #[test]
 fn a_network_pair_of_physical_machines_shortens_the_grace_period_after_a_crash() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("timing-pair-crash") })?.with_gateway()?;
-    hardware::imitate(&builder.lab, Wiring::TwoCards)?;
-    let mut scene = builder.start(Box::new(
-        calm().network_pair().with_group_settings("prefer = { lb1 = 10 }\nstickiness = 0\nfailback = true"),
-    ))?;
-    wait::until(TIMEOUT, "the preferred node to serve", || Ok(scene.wait_until_steady(TIMEOUT)? == 0))?;
+    let mut scene = start_physical_pair("timing-pair-crash")?;
+    let clients = Clients::start(&scene.client()?, Activity::ESTABLISHED.map(|it| (at_vips(proxy::PORT)[0], it)))?;
+    wait_for_replica(&scene, 1, Activity::ESTABLISHED.len())?;
     cut_off(&scene, 0)?;
     wait_for_owner(&scene, GROUP, "lb2")?;
     // The whole grace period would last 3 s from the takeover.
-    wait::until(
-        Duration::from_secs(2),
-        "the grace period to end",
-        || Ok(group(&scene, GROUP)?["draining_on"].is_null()),
-    )
-    .with_context(|| scene.system.logs())
+    wait::until(Duration::from_secs(2), "the grace period to end", || {
+        Ok(group(&scene, GROUP)?["draining_on"].is_null())
+    })
+    .with_context(|| scene.system.logs())?;
+    clients.wait_until_recovered(TIMEOUT)
+}
+
+#[test]
+fn a_switch_that_restarts_is_no_crash_to_a_pair_even_if_the_standby_is_back_first() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = start_physical_pair("timing-pair-switch")?;
+    assert_harmless(&mut scene, |scene| {
+        let (lab, faults) = (&scene.lab, scene.lab.network_faults());
+        faults.replace(|faults| lab.nodes.iter().try_for_each(|node| faults.cut_off(&node.name, &lab.networks())))?;
+        thread::sleep(Duration::from_secs(2));
+        faults.replace(|faults| faults.cut_off("lb1", &lab.networks()))?;
+        wait_for_owner(scene, GROUP, "lb2")?;
+        faults.heal()
+    })
 }
 
 #[test]
