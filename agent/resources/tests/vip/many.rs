@@ -78,3 +78,21 @@ fn planned_move_adds_to_loopback_before_removing_from_the_interface() {
         assert_eq!((done(next.probe()), local_routes().len()), (Ok(Health::Stopped), 0));
     });
 }
+
+#[test]
+fn a_listing_that_groups_share_causes_no_repair_and_delays_one_only_briefly() {
+    lab::run(|_| {
+        let mut first = many();
+        run_batched(first.start(&context()), || ());
+        assert_eq!(done(first.monitor()), Ok(Health::Running));
+        let mut later = Vip::new("later", vec![VipSpec::host([198, 19, 0, 1].into(), "front")]).unwrap();
+        done(later.start(&context())).unwrap();
+        assert_eq!((done(later.monitor()), later.repairs()), (Ok(Health::Running), 0));
+
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        assert_eq!(done(first.monitor()), Ok(Health::Running));
+        lab::ip("address del 198.19.0.1/32 dev front");
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        assert_eq!((done(later.monitor()), later.repairs()), (Ok(Health::Running), 1));
+    });
+}

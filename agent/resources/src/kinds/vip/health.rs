@@ -1,18 +1,23 @@
 //! Compares a group's VIPs with the addresses that the kernel has.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use super::{interface::VipInterface, loopback::Loopback};
 use crate::Health;
-use baton_netlink::{
-    NetlinkError, RequestSocket,
-    address::{self, AssignedAddress},
-};
+use baton_netlink::{NetlinkError, RequestSocket, address::AssignedAddress};
+
+/// Returns which of some addresses an interface has.
+pub(super) type Find =
+    fn(&mut RequestSocket, u32, &BTreeSet<IpAddr>) -> Result<BTreeSet<AssignedAddress>, NetlinkError>;
 
 pub(super) fn check(
     interfaces: &[VipInterface],
     loopback: &Loopback,
     requests: &mut RequestSocket,
+    find: Find,
 ) -> Result<Health, NetlinkError> {
     let mut assigned = 0;
     let mut mismatched = 0;
@@ -24,7 +29,7 @@ pub(super) fn check(
             problem.get_or_insert_with(|| format!("interface {} does not exist", interface.name));
             continue;
         };
-        let present = address::find(requests, ready.link.index, &interface.subnets.vips)?;
+        let present = find(requests, ready.link.index, &interface.subnets.vips)?;
         // If an address exists several times, the correct form is listed last and wins.
         let present = present.iter().filter(|found| !interface.subnets.is_twin(found));
         let found: BTreeMap<IpAddr, &AssignedAddress> = present.map(|found| (found.ip, found)).collect();

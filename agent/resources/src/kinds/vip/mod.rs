@@ -22,6 +22,7 @@ mod interface;
 mod loopback;
 mod repair;
 mod routes;
+mod shared_listing;
 mod spec;
 mod subnets;
 
@@ -48,7 +49,12 @@ use self::{
 };
 use crate::{Context, Health, Milestones, Operation, Resource, ResourceError, Timeouts, Work};
 use baton_host::clock;
-use baton_netlink::{NetlinkError, RequestSocket, address::AddressSet, exported, watch::Event};
+use baton_netlink::{
+    NetlinkError, RequestSocket,
+    address::{self, AddressSet},
+    exported,
+    watch::Event,
+};
 use baton_types::ids::Epoch;
 
 /// The interval of the periodic check, which backs up the immediate netlink notifications.
@@ -307,11 +313,8 @@ impl Vip {
     }
 
     fn health(&mut self, operation: Operation) -> Result<Health, ResourceError> {
-        health::check(&self.interfaces, &self.loopback, &mut self.requests).map_err(|error| ResourceError::Network {
-            resource: self.name.clone(),
-            operation,
-            failures: vec![error],
-        })
+        health::check(&self.interfaces, &self.loopback, &mut self.requests, address::find)
+            .map_err(|error| ResourceError::Network { resource: self.name.clone(), operation, failures: vec![error] })
     }
 
     /// Adds the routes and rules that are missing.
@@ -382,7 +385,11 @@ impl Resource for Vip {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let found = self.health(Operation::Monitor);
+        // An old listing may confirm the VIPs, but must never cause a repair.
+        let found = match health::check(&self.interfaces, &self.loopback, &mut self.requests, shared_listing::find) {
+            Ok(Health::Running) if self.started() => Ok(Health::Running),
+            _ => self.health(Operation::Monitor),
+        };
         if !self.started() || !matches!(found, Ok(Health::Stopped | Health::Failed(_))) {
             let mut errors = ErrorList::default();
             self.restore_routing(&mut errors);
