@@ -11,59 +11,28 @@ use baton_types::{
     ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId},
 };
 
+use self::group::GroupState;
 use crate::{
     Agent, Group, GroupStatus, Settings, Status,
     connection::{Change, Connection},
     replicas::Replicas,
     replication::{
-        message::{self, Kind, Tenure},
+        message::{self, Kind},
         receiver::Receiver,
         sender::Sender,
     },
     resetter::Resetter,
     segment::Segment,
     sweep::{Hop, Network},
-    table::Table,
     tracker::{Source, Tracker},
 };
+
+mod group;
 
 /// The minimum time between two batches of changes. A change after a pause is sent immediately.
 const BATCH_INTERVAL: Nanos = 10 * MILLISECOND;
 /// How often an owner without a lease checks whether it has regained it.
 const LEASE_CHECK_INTERVAL: Nanos = 20 * MILLISECOND;
-
-#[derive(Debug)]
-struct GroupState {
-    config: Group,
-    epoch: Epoch,
-    role: GateRole,
-    /// The last epoch in which this node announced the VIPs.
-    announced: Option<Epoch>,
-    /// Whether the connections of earlier epochs have been reset.
-    recovered: bool,
-    /// The connections that ended while no packet could reach their clients, by VIP. They stay in the
-    /// tables and the replicas until this node can reset them.
-    unnotified: BTreeMap<IpAddr, Table>,
-}
-
-impl GroupState {
-    fn is_serving(&self) -> bool {
-        matches!(self.role, GateRole::Owner { .. }) && self.announced == Some(self.epoch)
-    }
-
-    fn is_draining(&self) -> bool {
-        matches!(self.role, GateRole::Drain { .. })
-    }
-
-    fn reaches_clients(&self, offline: &BTreeSet<GroupId>) -> bool {
-        (self.is_serving() || self.is_draining()) && !offline.contains(&self.config.id)
-    }
-
-    fn tenure(&self) -> Tenure {
-        let draining = if let GateRole::Owner { steer } = self.role { steer } else { None };
-        Tenure { epoch: self.epoch, recovered: self.recovered, draining }
-    }
-}
 
 #[derive(Debug)]
 pub struct Engine<A> {
@@ -136,6 +105,7 @@ impl<A: Agent> Engine<A> {
                 role: GateRole::Closed,
                 announced,
                 recovered: false,
+                queued: None,
                 unnotified: BTreeMap::new(),
             });
         }
@@ -220,12 +190,7 @@ impl<A: Agent> Engine<A> {
             None => true,
         };
         if is_batch_due || !self.need_listings.is_empty() {
-            let mut is_busy = has_changes;
-            for index in 0..self.groups.len() {
-                if self.groups[index].role != GateRole::Closed {
-                    is_busy |= self.queue_batch(index);
-                }
-            }
+            let is_busy = self.queue_batches() || has_changes;
             self.queue_listings();
             self.batch_at = if is_busy { Some(now + BATCH_INTERVAL) } else { None };
         }
@@ -399,6 +364,25 @@ impl<A: Agent> Engine<A> {
             group.recovered = group.is_serving() && !self.resetter.is_sweeping(&group.config.id);
         }
         self.resetter.next_deadline(now)
+    }
+
+    /// Queues the changes of all open groups, and returns whether there were any. A bulk move causes a step for each
+    /// group, so this must not visit every VIP.
+    fn queue_batches(&mut self) -> bool {
+        let changed = self.tracker.take_changed();
+        let changed: BTreeSet<usize> = changed.iter().filter_map(|vip| self.group_of.get(vip).copied()).collect();
+        let mut has_queued = false;
+        for index in 0..self.groups.len() {
+            let group = &mut self.groups[index];
+            if group.role == GateRole::Closed {
+                continue;
+            }
+            let tenure = Some(group.tenure());
+            if std::mem::replace(&mut group.queued, tenure) != tenure || changed.contains(&index) {
+                has_queued |= self.queue_batch(index);
+            }
+        }
+        has_queued
     }
 
     /// Queues the changes of a group for its other nodes, and returns whether there were any.

@@ -81,6 +81,9 @@ impl Replicas {
         epoch: Epoch,
         exempt: impl Fn(VoterId) -> bool,
     ) -> Vec<(VoterId, Table)> {
+        if self.len == 0 {
+            return Vec::new();
+        }
         let Some(replicas) = self.by_vip.get_mut(&vip) else { return Vec::new() };
         let earlier = replicas.iter_mut().filter(|(source, replica)| replica.epoch < epoch && !exempt(**source));
         let taken = earlier.map(|(source, replica)| (*source, std::mem::take(&mut replica.table)));

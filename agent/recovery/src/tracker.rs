@@ -1,6 +1,9 @@
 //! Keeps the tables of this node's connections up to date.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 use baton_types::ids::{MILLISECOND, Nanos};
 
@@ -33,6 +36,8 @@ pub trait Source {
 #[derive(Debug)]
 pub struct Tracker {
     tables: BTreeMap<IpAddr, LocalTable>,
+    /// The VIPs whose tables may have changed since [`Self::take_changed`].
+    changed: BTreeSet<IpAddr>,
     len: usize,
     limit: usize,
     overflows: u64,
@@ -46,8 +51,8 @@ pub struct Tracker {
 
 impl Tracker {
     pub fn new(limit: usize) -> Self {
-        let tables = BTreeMap::new();
-        Self { tables, len: 0, limit, overflows: 0, scan_at: None, earliest_scan: 0, needs_audit: false }
+        let (tables, changed) = Default::default();
+        Self { tables, changed, len: 0, limit, overflows: 0, scan_at: None, earliest_scan: 0, needs_audit: false }
     }
 
     pub fn get(&self, vip: IpAddr) -> Option<&LocalTable> {
@@ -56,6 +61,10 @@ impl Tracker {
 
     pub fn get_mut(&mut self, vip: IpAddr) -> Option<&mut LocalTable> {
         self.tables.get_mut(&vip)
+    }
+
+    pub fn take_changed(&mut self) -> BTreeSet<IpAddr> {
+        std::mem::take(&mut self.changed)
     }
 
     pub fn is_idle(&self) -> bool {
@@ -69,6 +78,7 @@ impl Tracker {
     /// Starts tracking a VIP. A scan finds the connections that it already has.
     pub fn start(&mut self, now: Nanos, vip: IpAddr) {
         self.tables.insert(vip, LocalTable::new(vip));
+        self.changed.insert(vip);
         self.earliest_scan = self.earliest_scan.max(now + SCAN_DELAY);
         self.request_scan(now);
     }
@@ -80,6 +90,9 @@ impl Tracker {
     }
 
     pub fn apply(&mut self, now: Nanos, connection: Connection, change: Change) {
+        if self.tables.contains_key(&connection.vip) {
+            self.changed.insert(connection.vip);
+        }
         match change {
             Change::Opened(endpoint) => {
                 if self.open(connection, endpoint) == Some(Insertion::Full) {
@@ -110,6 +123,7 @@ impl Tracker {
     /// after the scan, and a VIP whose gate has closed keeps all its connections.
     pub fn scan(&mut self, now: Nanos, source: &mut impl Source, is_open: impl Fn(IpAddr) -> bool) {
         self.tables.values_mut().for_each(LocalTable::begin_scan);
+        self.changed.extend(self.tables.keys());
         let mut has_news = false;
         let (duration, is_complete) = source.scan(&mut |connection, endpoint| {
             has_news |= matches!(self.open(connection, endpoint), Some(Insertion::Added | Insertion::Full));
