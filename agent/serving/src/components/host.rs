@@ -171,12 +171,11 @@ impl Host {
             };
             groups.insert(id.clone(), facts);
         }
-        let claim = |vip| Some((vip, conflicts.recent(snapshot.now(), vip)?));
         Facts {
             snapshot: Arc::clone(snapshot),
             runs: Arc::clone(&self.runs),
             groups,
-            claims: config.shared.vip_addresses().filter_map(claim).collect(),
+            claims: conflicts.recent(snapshot.now()),
             rejected_traffic: self.components.rejected_traffic.clone(),
             connections: self.components.recovery.clone(),
             sources: Arc::clone(&self.components.sources),

@@ -110,7 +110,7 @@ impl MoveSettings {
     /// with local clients.
     pub(super) fn apply(&mut self, connected: &BTreeSet<IpAddr>) {
         for part in self.parts.values_mut() {
-            part.has_local_clients |= part.vips.iter().any(|vip| vip.is_ipv4() && connected.contains(vip));
+            part.has_local_clients |= part.vips.intersection(connected).any(IpAddr::is_ipv4);
         }
         let (sysctls, sources) = (self.wanted_sysctls(), self.wanted_sources());
         let former = |path: &String| self.changes.sysctls.get(path).copied().or_else(|| sysctl::read(path).ok());

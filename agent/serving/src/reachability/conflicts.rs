@@ -34,11 +34,12 @@ impl Conflicts {
         self.counts.get(group).copied().unwrap_or(0)
     }
 
-    /// Returns the last claim of a VIP by another machine, if it is recent.
-    pub fn recent(&self, now: Nanos, address: IpAddr) -> Option<AddressConflict> {
-        let (at, mac) = self.claims.get(&address)?;
-        let ago_ns = now.saturating_sub(*at);
-        (ago_ns < SHOWN_FOR).then(|| AddressConflict { mac: mac.to_string(), ago_ns })
+    /// Returns the last claim of each VIP that another machine has claimed recently.
+    pub fn recent(&self, now: Nanos) -> BTreeMap<IpAddr, AddressConflict> {
+        let claim =
+            |(at, mac): &(Nanos, Mac)| AddressConflict { mac: mac.to_string(), ago_ns: now.saturating_sub(*at) };
+        let claims = self.claims.iter().map(|(vip, last)| (*vip, claim(last)));
+        claims.filter(|(_, claim)| claim.ago_ns < SHOWN_FOR).collect()
     }
 }
 
@@ -91,8 +92,8 @@ mod tests {
             assert!(node.deliver(&mut conflicts, conflict(false)).is_empty());
             assert_eq!(conflicts.count(&web()), count);
         }
-        assert_eq!(conflicts.recent(node.now + SHOWN_FOR - 1, VIP).unwrap().mac, "02:00:00:00:00:09");
-        assert!(conflicts.recent(node.now + SHOWN_FOR, VIP).is_none());
+        assert_eq!(conflicts.recent(node.now + SHOWN_FOR - 1)[&VIP].mac, "02:00:00:00:00:09");
+        assert!(conflicts.recent(node.now + SHOWN_FOR).is_empty());
     }
 
     #[test]
@@ -130,6 +131,6 @@ mod tests {
         let (mut node, mut conflicts) = (Fixture::new(&cluster()), Conflicts::default());
         node.active.withheld.moved.insert(VIP);
         assert!(node.deliver(&mut conflicts, conflict(true)).is_empty());
-        assert!(conflicts.count(&web()) == 0 && conflicts.recent(node.now, VIP).is_none());
+        assert!(conflicts.count(&web()) == 0 && conflicts.recent(node.now).is_empty());
     }
 }
