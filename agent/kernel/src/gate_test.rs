@@ -56,17 +56,23 @@ pub struct GateTest {
     macs: BTreeMap<u32, Mac>,
     frames: Option<PacketSocket>,
     nftables: Option<NftablesTest>,
+    /// Whether nftables could not be read. Each further attempt might load kernel modules.
+    lacks_nftables: bool,
 }
 
 impl GateTest {
     pub const fn new(kernel: Arc<Kernel>) -> Self {
-        Self { kernel, macs: BTreeMap::new(), frames: None, nftables: None }
+        Self { kernel, macs: BTreeMap::new(), frames: None, nftables: None, lacks_nftables: false }
     }
 
-    /// Restores the gate in nftables if it is in use and damaged. After an error, it does not work.
+    /// Restores the gate in nftables if it is in use and damaged, and removes copies of it. After an error, it may
+    /// not work, or a copy may block the VIPs.
     pub fn repair_nftables(&mut self) -> Result<(), KernelError> {
         if self.nftables.is_none() && self.kernel.nftables.is_installed() {
             self.nftables = Some(NftablesTest::open()?);
+        } else if self.nftables.is_none() && !self.lacks_nftables {
+            self.nftables = NftablesTest::open().ok();
+            self.lacks_nftables = self.nftables.is_none();
         }
         self.nftables.as_mut().map_or(Ok(()), |test| test.repair(&self.kernel.nftables))
     }

@@ -110,10 +110,11 @@ impl Kernel {
 
     /// Sets a group's role at an epoch. After an error, the gate may still have its former role.
     pub fn set_gate(&self, slot: u32, epoch: Epoch, role: GateRole) -> Result<(), KernelError> {
+        let before = self.tables.gates().state(slot).1;
         if !self.tables.gates().set(slot, epoch, role) {
             return Err(KernelError::Config(format!("slot {slot} does not exist")));
         }
-        self.nftables.copy_role(slot)
+        self.nftables.copy_role(slot, before)
     }
 
     pub fn close_gates(&self) {
@@ -124,7 +125,7 @@ impl Kernel {
     /// Takes away in nftables what the tables no longer grant. If that fails, its lease runs out.
     fn shorten_nftables(&self, lease: Nanos) {
         self.tables.wait_for_renewals(lease);
-        if let Err(error) = self.nftables.rewrite() {
+        if let Err(error) = self.nftables.take_back() {
             tracing::error!(%error, "cannot update the gate in nftables; waiting for its lease to expire");
             std::thread::sleep(std::time::Duration::from_nanos(lease));
         }
@@ -133,6 +134,16 @@ impl Kernel {
     /// Lets nftables enforce the lease in addition to the BPF programs. Returns whether it does.
     pub fn add_nftables(&self, reason: &str) -> bool {
         self.nftables.assist(reason)
+    }
+
+    /// Ends [`Self::add_nftables`], unless nftables is needed for another reason.
+    pub fn remove_nftables(&self) -> Result<(), KernelError> {
+        if self.bpf.is_some() { self.nftables.end_assistance() } else { Ok(()) }
+    }
+
+    /// Whether [`crate::GateTest::repair_nftables`] is urgent, after a change of a gate or of the electorate.
+    pub fn is_nftables_outdated(&self) -> bool {
+        self.nftables.is_outdated()
     }
 
     /// Removes what a removed container would leave on its host, unless the machine still has a VIP.

@@ -12,7 +12,7 @@ use crate::{
     host,
     interfaces::{self, Interfaces},
     maps::GateMaps,
-    nftables::NftablesGate,
+    nftables::{Need, NftablesGate},
 };
 
 /// Loads, pins and attaches the programs, reusing an earlier agent's pins, and starts a new
@@ -63,7 +63,10 @@ pub fn attach(config: &KernelConfig) -> Result<Kernel, KernelError> {
 /// the configuration for attaching.
 pub(crate) fn outlast_container(config: &KernelConfig, nftables: Option<&NftablesGate>) -> KernelConfig {
     let is_at_risk = !config.client_interfaces.is_empty() && bpffs::is_transient(&config.bpffs);
-    if is_at_risk && !nftables.is_some_and(|gate| gate.assist("the BPF programs may end with the container")) {
+    if is_at_risk
+        && !nftables
+            .is_some_and(|gate| gate.serve(Need::Container, Some("the BPF programs may end with the container")))
+    {
         // A clsact filter needs no pin.
         return KernelConfig { chain: Chain::Clsact, ..config.clone() };
     }

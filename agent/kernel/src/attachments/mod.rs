@@ -34,7 +34,7 @@ use crate::{
     host,
     interfaces::{self, LOOPBACK},
     lock,
-    nftables::NftablesGate,
+    nftables::{Need, NftablesGate},
 };
 
 /// The programs of a running agent and the interfaces that they are attached to.
@@ -199,7 +199,7 @@ impl Attachments {
 /// Installs the gate in nftables if it should cover the other interfaces, and returns what is left to do.
 fn plan(config: &KernelConfig, nftables: Option<&NftablesGate>) -> Result<Coverage, KernelError> {
     let survey = Survey::take(config)?;
-    let has_nftables = nftables.zip(survey.reason_for_nftables()).is_some_and(|(gate, reason)| gate.assist(reason));
+    let has_nftables = nftables.is_some_and(|gate| gate.serve(Need::OtherInterfaces, survey.reason_for_nftables()));
     Ok(survey.coverage(has_nftables))
 }
 

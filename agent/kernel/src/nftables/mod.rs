@@ -2,31 +2,33 @@
 //! the BPF programs cannot (docs/internals/safety.md, rule 16).
 //!
 //! ```text
-//! Tables ─┬─ roles and VIPs ── transactions ──► the sets vips4, open4, vips6 and open6
+//! Tables ─┬─ VIPs and rules ── transactions ──► the sets vips4 and vips6
+//!         ├─ roles ─────────── packets ───────► the sets open4 and open6
 //!         └─ lease ─────────── packets ───────► the set lease
 //! ```
 
+mod commands;
+mod copies;
+mod installed;
+mod loopback;
+mod protocol;
 mod renewal;
 mod ruleset;
 mod slices;
 mod verification;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::{Arc, Mutex},
 };
 
-use baton_netlink::{
-    NetlinkError, RequestSocket, address,
-    link::Mac,
-    nftables::{Key, Nftables, Transaction},
-};
+use baton_netlink::{NetlinkError, RequestSocket, address, link::Mac, nftables::Nftables};
 use baton_types::gate::GateRole;
 use tracing::{info, warn};
 
-use self::ruleset::{Protocol, Ruleset};
+use self::{commands::Commander, installed::Installed, protocol::Protocol, ruleset::Ruleset};
 pub(crate) use self::{renewal::Renewer, verification::NftablesTest};
-use crate::{KernelConfig, KernelError, Tables, VipRow, interfaces, lock};
+use crate::{KernelConfig, KernelError, Tables, VipRow, gate_test::challenge, interfaces, lock};
 
 /// Checks that the kernel would accept the gate, without changing the ruleset.
 pub(crate) fn rehearse() -> Result<(), KernelError> {
@@ -35,67 +37,52 @@ pub(crate) fn rehearse() -> Result<(), KernelError> {
     tables.renewer().map(drop)
 }
 
+/// Why the gate must stay although the BPF programs pass their tests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Need {
+    Container,
+    OtherInterfaces,
+}
+
 /// A copy of the roles and the lease in nftables. It does nothing until it is installed.
+///
+/// The locks are taken in the order of the fields. Only `writer` is held while waiting for another program's
+/// transaction to end.
 #[derive(Debug)]
 pub(crate) struct NftablesGate {
     tables: Arc<Tables>,
     client_interfaces: Vec<u32>,
+    writer: Mutex<Writer>,
+    /// Held from reading the roles and the lease for a transaction until `state` has its result.
+    writing: Mutex<()>,
     state: Mutex<State>,
+    vips: Mutex<Arc<[VipRow]>>,
+    needs: Mutex<BTreeSet<Need>>,
 }
 
-#[derive(Debug)]
-struct State {
-    vips: Arc<[VipRow]>,
+#[derive(Debug, Default)]
+struct Writer {
     /// The socket stays open, because closing it waits for the kernel to clean up.
     socket: Option<Nftables>,
-    installed: Option<Installed>,
     /// Whether the agent is exiting, and must not install the gate again.
     is_retired: bool,
 }
 
-/// What the kernel should have.
-#[derive(Clone, Debug)]
-struct Installed {
-    ruleset: Ruleset,
-    fingerprint: Arc<[u8]>,
-    vips: Arc<[VipRow]>,
-    /// The roles of the slots whose gates are not closed.
-    roles: BTreeMap<u32, GateRole>,
+impl Writer {
+    fn await_turn(&mut self) -> Result<&mut Nftables, NetlinkError> {
+        let socket = match &mut self.socket {
+            Some(socket) => socket,
+            none => none.insert(Nftables::open()?),
+        };
+        socket.await_turn()?;
+        Ok(socket)
+    }
 }
 
-impl Installed {
-    fn role(&self, slot: u32) -> GateRole {
-        self.roles.get(&slot).copied().unwrap_or(GateRole::Closed)
-    }
-
-    /// Returns the names of a protocol's sets, with their elements.
-    fn sets(&self, protocol: Protocol) -> [(&'static str, Vec<Key>); 2] {
-        let open = self.vips.iter().filter(|vip| protocol.is_open_for(self.role(vip.slot)));
-        [
-            (protocol.vips(), protocol.keys(self.vips.iter().map(|vip| vip.address))),
-            (protocol.open(), protocol.keys(open.map(|vip| vip.address))),
-        ]
-    }
-
-    /// Records a slot's role, and returns the changes of the sets.
-    fn set_role(&mut self, slot: u32, role: GateRole) -> Transaction {
-        let mut changes = Transaction::begin();
-        for protocol in Protocol::ALL {
-            let table = self.ruleset.table(protocol);
-            let keys = protocol.keys(self.vips.iter().filter(|vip| vip.slot == slot).map(|vip| vip.address));
-            match (protocol.is_open_for(self.role(slot)), protocol.is_open_for(role)) {
-                (false, true) => changes.add_elements(table, protocol.open(), &keys),
-                (true, false) => changes.delete_elements(table, protocol.open(), &keys),
-                _ => {}
-            }
-        }
-        if role == GateRole::Closed {
-            self.roles.remove(&slot);
-        } else {
-            self.roles.insert(slot, role);
-        }
-        changes
-    }
+#[derive(Debug, Default)]
+struct State {
+    commander: Option<Commander>,
+    installed: Option<Installed>,
 }
 
 impl NftablesGate {
@@ -103,12 +90,11 @@ impl NftablesGate {
         Self {
             tables: Arc::clone(tables),
             client_interfaces: config.client_interfaces.iter().map(|interface| interface.ifindex).collect(),
-            state: Mutex::new(State {
-                vips: config.vips.as_slice().into(),
-                socket: None,
-                installed: None,
-                is_retired: false,
-            }),
+            writer: Mutex::default(),
+            writing: Mutex::default(),
+            state: Mutex::default(),
+            vips: Mutex::new(config.vips.as_slice().into()),
+            needs: Mutex::default(),
         }
     }
 
@@ -116,13 +102,30 @@ impl NftablesGate {
         lock(&self.state).installed.is_some()
     }
 
+    /// Whether the gate may block an owner until it is written again.
+    pub fn is_outdated(&self) -> bool {
+        let lease = self.tables.control().lease_ns.load();
+        lock(&self.state).installed.as_ref().is_some_and(|it| it.is_uncertain || it.ruleset.lease != lease)
+    }
+
+    /// Records whether a need exists, and returns whether the gate meets it.
+    pub fn serve(&self, need: Need, reason: Option<&str>) -> bool {
+        let is_served = reason.is_some_and(|reason| self.assist(reason));
+        let mut needs = lock(&self.needs);
+        if is_served {
+            needs.insert(need);
+        } else {
+            needs.remove(&need);
+        }
+        is_served
+    }
+
     /// Installs the gate in addition to the BPF programs, and returns whether it is in place.
     pub fn assist(&self, reason: &str) -> bool {
-        let state = &mut *lock(&self.state);
-        if state.installed.is_some() || state.is_retired {
+        if self.is_installed() {
             return true;
         }
-        let result = self.write(state);
+        let result = self.install();
         match &result {
             Ok(()) => info!(reason, "enforcing the lease with nftables too"),
             Err(error) => tracing::debug!(reason, %error, "cannot enforce the lease with nftables"),
@@ -130,49 +133,60 @@ impl NftablesGate {
         result.is_ok()
     }
 
+    /// Removes a gate that assists the BPF programs, unless it has a [`Need`].
+    pub fn end_assistance(&self) -> Result<(), KernelError> {
+        if self.is_installed() && lock(&self.needs).is_empty() {
+            self.uninstall(&mut lock(&self.writer))?;
+            info!("eBPF enforces the lease without nftables again");
+        }
+        Ok(())
+    }
+
     /// Writes the whole gate in one transaction, which replaces that of an earlier agent.
     pub fn install(&self) -> Result<(), KernelError> {
-        self.write(&mut lock(&self.state))
+        self.write(&mut lock(&self.writer))
     }
 
     /// Writes the gate again if it is installed.
     pub fn rewrite(&self) -> Result<(), KernelError> {
-        let state = &mut *lock(&self.state);
-        if state.installed.is_some() { self.write(state) } else { Ok(()) }
+        let writer = &mut lock(&self.writer);
+        if self.is_installed() { self.write(writer) } else { Ok(()) }
     }
 
     pub fn set_vips(&self, vips: &[VipRow]) -> Result<(), KernelError> {
-        lock(&self.state).vips = vips.into();
+        *lock(&self.vips) = vips.into();
         self.rewrite()
     }
 
-    /// Copies a slot's role from the tables. It is in effect when this returns.
-    pub fn copy_role(&self, slot: u32) -> Result<(), KernelError> {
-        let state = &mut *lock(&self.state);
-        let (Some(installed), Some(socket)) = (&mut state.installed, &mut state.socket) else { return Ok(()) };
+    /// Copies a slot's role from the tables. Whatever it no longer permits is blocked when this returns. If an
+    /// opening fails, the gate [is outdated](Self::is_outdated).
+    pub fn copy_role(&self, slot: u32, before: GateRole) -> Result<(), KernelError> {
         let role = self.tables.gates().state(slot).1;
-        if role == installed.role(slot) {
-            return Ok(());
+        if Protocol::ALL.iter().any(|protocol| protocol.is_open_for(before) && !protocol.is_open_for(role)) {
+            return self.restrict(|installed, commander| installed.set_role(commander, slot, role));
         }
-        if socket.commit(installed.set_role(slot, role)).is_err() {
-            // Another program may have deleted the table.
-            return self.write(state);
-        }
-        self.renew(installed);
+        self.command(&mut lock(&self.state), |installed, commander| installed.set_role(commander, slot, role));
         Ok(())
+    }
+
+    /// Takes away the roles and the lease that the tables no longer grant. No renewal may be in progress.
+    pub fn take_back(&self) -> Result<(), KernelError> {
+        self.restrict(|installed, commander| {
+            self.copy_roles(installed, commander);
+            installed.is_uncertain |= commander.revoke_after(&installed.ruleset, self.tables.lease_end()).is_err();
+            if !installed.is_uncertain {
+                self.tables.control().slice_ns.store(slices::length(installed.ruleset.lease));
+            }
+        })
     }
 
     /// Removes the gate that an earlier agent left, unless this one has replaced it.
     pub fn remove_leftover(&self) -> Result<(), KernelError> {
-        if self.is_installed() {
-            return Ok(());
-        }
-        let ruleset = Ruleset::of(self.tables.control());
         // A machine on which nftables cannot be read has no such gate.
         if let Ok(mut socket) = Nftables::open()
-            && fingerprint(&mut socket, &ruleset).is_ok_and(|found| !found.is_empty())
+            && socket.generation().is_ok()
         {
-            socket.commit(ruleset.delete())?;
+            self.remove_copies(&mut socket)?;
         }
         Ok(())
     }
@@ -180,37 +194,81 @@ impl NftablesGate {
     /// Removes the gate of an agent that stops, unless the machine still has a VIP. Returns whether it has none.
     pub fn retire(&self) -> Result<bool, KernelError> {
         let assigned = address::list(&mut RequestSocket::open()?, 0)?;
-        let mut state = lock(&self.state);
-        if state.vips.iter().any(|vip| assigned.iter().any(|address| address.ip == vip.address)) {
-            if state.installed.is_some() {
+        let writer = &mut lock(&self.writer);
+        let has_vip = lock(&self.vips).iter().any(|vip| assigned.iter().any(|address| address.ip == vip.address));
+        if has_vip {
+            if self.is_installed() {
                 warn!("a VIP is still assigned, so its gate stays in nftables");
             }
             return Ok(false);
         }
-        state.is_retired = true;
-        if let (Some(installed), Some(socket)) = (state.installed.take(), &mut state.socket) {
-            socket.commit(installed.ruleset.delete())?;
+        writer.is_retired = true;
+        if self.is_installed() {
+            self.uninstall(writer)?;
         }
         Ok(true)
     }
 
-    fn write(&self, state: &mut State) -> Result<(), KernelError> {
-        let control = self.tables.control();
-        self.tables.renewer()?;
-        let socket = match &mut state.socket {
-            Some(socket) => socket,
-            none => none.insert(Nftables::open()?),
-        };
-        let ruleset = Ruleset { macs: self.macs(), ..Ruleset::of(control) };
+    /// Makes a change that must be in effect on return. That needs a transaction only if the commands fail, usually
+    /// because another program has just deleted the tables.
+    fn restrict(&self, change: impl FnOnce(&mut Installed, &mut Commander)) -> Result<(), KernelError> {
+        // A transaction in progress would bring back what it has read.
+        let writing = lock(&self.writing);
+        let is_certain = self.command(&mut lock(&self.state), change);
+        drop(writing);
+        if is_certain { Ok(()) } else { self.rewrite() }
+    }
+
+    /// Returns whether the kernel certainly has what `state` says.
+    fn command(&self, state: &mut State, change: impl FnOnce(&mut Installed, &mut Commander)) -> bool {
+        let State { commander: Some(commander), installed: Some(installed) } = state else { return true };
+        change(installed, commander);
+        self.tables.control().open_in_nftables.store(installed.roles.len() as u64);
+        self.tables.renew_in_nftables();
+        !installed.is_uncertain
+    }
+
+    fn copy_roles(&self, installed: &mut Installed, commander: &mut Commander) {
+        let slots: BTreeSet<u32> = installed.vips.iter().map(|vip| vip.slot).collect();
+        for slot in slots {
+            installed.set_role(commander, slot, self.tables.gates().state(slot).1);
+        }
+    }
+
+    fn uninstall(&self, writer: &mut Writer) -> Result<(), KernelError> {
+        let socket = writer.await_turn()?;
+        let _writing = lock(&self.writing);
+        socket.commit(Ruleset::of(self.tables.control()).delete())?;
+        lock(&self.state).installed = None;
+        self.tables.control().slice_ns.store(0);
+        Ok(())
+    }
+
+    fn write(&self, writer: &mut Writer) -> Result<(), KernelError> {
+        if writer.is_retired {
+            return Ok(());
+        }
+        let (control, renewer) = (self.tables.control(), self.tables.renewer()?);
+        let has_commander = lock(&self.state).commander.is_some();
+        if !has_commander {
+            let commander = Commander::open(control)?;
+            lock(&self.state).commander = Some(commander);
+        }
+        let macs = self.macs();
+        let socket = writer.await_turn()?;
+        let _writing = lock(&self.writing);
+        let ruleset = Ruleset { macs, token: (challenge() >> 32) as u32, ..Ruleset::of(control) };
         let length = slices::length(ruleset.lease);
         if control.slice_ns.load() != length {
             // The new rules would take a short slice for a long one.
             control.slice_ns.store(0);
             self.tables.wait_for_renewals(ruleset.lease);
         }
-        let roles = state.vips.iter().map(|vip| (vip.slot, self.tables.gates().state(vip.slot).1));
+        let vips = lock(&self.vips).clone();
+        let roles = vips.iter().map(|vip| (vip.slot, self.tables.gates().state(vip.slot).1));
         let roles = roles.filter(|(_, role)| *role != GateRole::Closed).collect();
-        let mut installed = Installed { ruleset, fingerprint: Arc::default(), vips: Arc::clone(&state.vips), roles };
+        let mut installed =
+            Installed { ruleset, fingerprint: Arc::default(), vips, roles, changes: 0, is_uncertain: false };
         let mut changes = installed.ruleset.replace(self.tables.lease_end());
         for protocol in Protocol::ALL {
             for (set, keys) in installed.sets(protocol) {
@@ -220,19 +278,23 @@ impl NftablesGate {
         if let Err(error) = socket.commit(changes) {
             // The kernel may have outdated roles, so their lease must run out.
             control.slice_ns.store(0);
+            lock(&self.state).installed.iter_mut().for_each(|installed| installed.is_uncertain = true);
             return Err(error.into());
         }
+        renewer.on_written(installed.ruleset.lease);
         control.slice_ns.store(length);
-        self.renew(&installed);
+        let ruleset = installed.ruleset.clone();
+        {
+            let mut state = lock(&self.state);
+            installed.changes = state.installed.as_ref().map_or(0, |earlier| earlier.changes + 1);
+            state.installed = Some(installed);
+            // A gate may have opened during the transaction.
+            self.command(&mut state, |installed, commander| self.copy_roles(installed, commander));
+        }
         // Without a fingerprint, the next test writes the gate again.
-        installed.fingerprint = fingerprint(socket, &installed.ruleset).unwrap_or_default().into();
-        state.installed = Some(installed);
+        let found: Arc<[u8]> = fingerprint(socket, &ruleset).unwrap_or_default().into();
+        lock(&self.state).installed.iter_mut().for_each(|installed| installed.fingerprint = Arc::clone(&found));
         Ok(())
-    }
-
-    fn renew(&self, installed: &Installed) {
-        self.tables.control().open_in_nftables.store(installed.roles.len() as u64);
-        self.tables.renew_in_nftables();
     }
 
     fn macs(&self) -> BTreeSet<Mac> {

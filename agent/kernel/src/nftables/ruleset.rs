@@ -1,25 +1,24 @@
 //! The rules of the gate in nftables (docs/internals/safety.md, rule 16). ARP needs a table of its own.
 
-use std::{collections::BTreeSet, net::IpAddr};
+use std::collections::BTreeSet;
 
 use baton_ebpf::layout::Control;
 use baton_host::clock;
 use baton_netlink::{
     link::Mac,
-    nftables::{Family, Field, Key, MetaKey, Rule, SetKind, Table, Transaction},
+    nftables::{Family, Field, Key, MetaKey, Rule, SetChange, SetKind, Table, Transaction},
 };
-use baton_types::{
-    gate::GateRole,
-    ids::{MILLISECOND, Nanos},
-};
+use baton_types::ids::{MILLISECOND, Nanos};
 
 use super::{
-    renewal::{ARP_BYTES, Marks, UDP_HEADER_BYTES},
+    loopback::{Marks, data},
+    protocol::Protocol,
     slices,
 };
 use crate::interfaces::LOOPBACK;
 
-const LEASE: &str = "lease";
+pub(super) const NAME_PREFIX: &str = "baton_";
+pub(super) const LEASE: &str = "lease";
 /// The set in which the rules record test packets, and how long it keeps them.
 pub(super) const TESTED: &str = "tested";
 const TESTED_TIMEOUT_MS: u64 = 2_000;
@@ -27,9 +26,9 @@ const TESTED_TIMEOUT_MS: u64 = 2_000;
 const FIRST: i32 = -450;
 const LAST: i32 = 450;
 /// A rule's size is limited.
-const SLICES_PER_RULE: u32 = 8;
-// Most kernels refuse an offset above 255.
-const _: () = assert!(ARP_BYTES as usize + 8 * slices::COUNT <= 255);
+const SLICES_PER_RULE: u32 = 6;
+const PREFIX_BYTES: u32 = 4;
+const TIME: Field = Field::Meta(MetaKey::TimeNs);
 /// The usual lengths of a TCP header, without and with timestamps.
 const TCP_HEADER_WORDS: [u8; 2] = [5, 8];
 const FIN: u8 = 0x01;
@@ -37,64 +36,21 @@ const SYN: u8 = 0x02;
 const RST: u8 = 0x04;
 const ACK: u8 = 0x10;
 
-/// A protocol whose packets contain VIPs. Each has a set of all VIPs, and one of those that are open.
+/// What a packet with the mark for commands does with the key that follows its prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Protocol {
-    Ipv4,
-    Ipv6,
-    Arp,
+pub(super) enum Command {
+    Open,
+    Close,
+    /// Deletes a slice of the lease.
+    Revoke,
 }
 
-impl Protocol {
-    pub const ALL: [Self; 3] = [Self::Ipv4, Self::Ipv6, Self::Arp];
-
-    pub fn vips(self) -> &'static str {
-        if self == Self::Ipv6 { "vips6" } else { "vips4" }
-    }
-
-    pub fn open(self) -> &'static str {
-        if self == Self::Ipv6 { "open6" } else { "open4" }
-    }
-
-    /// Returns the keys of those addresses that this protocol carries.
-    pub fn keys(self, addresses: impl Iterator<Item = IpAddr>) -> Vec<Key> {
-        let key = |address| match address {
-            IpAddr::V4(ip) => ip.octets().to_vec(),
-            IpAddr::V6(ip) => ip.octets().to_vec(),
-        };
-        addresses.filter(|address| address.is_ipv6() == (self == Self::Ipv6)).map(key).collect()
-    }
-
-    /// A node receives or drains only with BPF, whose programs then select the flows.
-    pub fn is_open_for(self, role: GateRole) -> bool {
-        match role {
-            GateRole::Closed => false,
-            GateRole::Owner { .. } => true,
-            GateRole::Drain { .. } | GateRole::Receive { .. } => self != Self::Arp,
-        }
-    }
-
-    fn packets(self) -> Rule {
+impl Command {
+    pub fn effect(self, protocol: Protocol) -> (SetChange, &'static str) {
         match self {
-            Self::Ipv4 => Rule::when(Field::Meta(MetaKey::Nfproto), &[libc::NFPROTO_IPV4 as u8]),
-            Self::Ipv6 => Rule::when(Field::Meta(MetaKey::Nfproto), &[libc::NFPROTO_IPV6 as u8]),
-            Self::Arp => Rule::default(),
-        }
-    }
-
-    const fn source(self) -> Field {
-        match self {
-            Self::Ipv4 => Field::Network(12, 4),
-            Self::Ipv6 => Field::Network(8, 16),
-            Self::Arp => Field::Network(14, 4),
-        }
-    }
-
-    const fn destination(self) -> Field {
-        match self {
-            Self::Ipv4 => Field::Network(16, 4),
-            Self::Ipv6 => Field::Network(24, 16),
-            Self::Arp => Field::Network(24, 4),
+            Self::Open => (SetChange::Add, protocol.open()),
+            Self::Close => (SetChange::Delete, protocol.open()),
+            Self::Revoke => (SetChange::Delete, LEASE),
         }
     }
 }
@@ -106,24 +62,31 @@ pub(super) struct Ruleset {
     pub arp: Table,
     pub marks: Marks,
     pub lease: Nanos,
+    /// Differs each time that the tables are written, so that they ignore a delayed command for earlier ones.
+    pub token: u32,
     /// The addresses of the client-facing interfaces.
     pub macs: BTreeSet<Mac>,
 }
 
 impl Ruleset {
     pub fn of(control: &Control) -> Self {
-        let name = format!("baton_{:08x}_{}", control.cluster.load(), control.me.load());
+        let name = format!("{NAME_PREFIX}{:08x}_{}", control.cluster.load(), control.me.load());
         Self {
             ip: Table { family: Family::Inet, name: name.clone() },
             arp: Table { family: Family::ARP, name },
             marks: Marks::of(control),
             lease: control.lease_ns.load(),
+            token: 0,
             macs: BTreeSet::new(),
         }
     }
 
     pub fn table(&self, protocol: Protocol) -> &Table {
         if protocol == Protocol::Arp { &self.arp } else { &self.ip }
+    }
+
+    pub const fn prefix(&self, command: Command) -> [u8; PREFIX_BYTES as usize] {
+        (self.token << 2 | command as u32).to_be_bytes()
     }
 
     pub fn delete(&self) -> Transaction {
@@ -147,9 +110,10 @@ impl Ruleset {
         }
         changes.add_set(&self.ip, TESTED, SetKind::Times { timeout_ms: TESTED_TIMEOUT_MS });
         for protocol in Protocol::ALL {
-            let kind = if protocol == Protocol::Ipv6 { SetKind::Ipv6 } else { SetKind::Ipv4 };
-            changes.add_set(self.table(protocol), protocol.vips(), kind);
-            changes.add_set(self.table(protocol), protocol.open(), kind);
+            let kind =
+                |is_changed_by_rules| SetKind::Addresses { is_ipv6: protocol == Protocol::Ipv6, is_changed_by_rules };
+            changes.add_set(self.table(protocol), protocol.vips(), kind(false));
+            changes.add_set(self.table(protocol), protocol.open(), kind(true));
         }
         self.add_incoming(&mut changes);
         self.add_outgoing(&mut changes);
@@ -159,8 +123,7 @@ impl Ruleset {
 
     fn add_incoming(&self, changes: &mut Transaction) {
         let mut to_vip = Vec::new();
-        let mut arriving =
-            vec![marked(self.marks.test).read(Field::Transport(UDP_HEADER_BYTES, 8)).add_to(TESTED).discard()];
+        let mut arriving = vec![self.record_test(0).discard()];
         for protocol in [Protocol::Ipv4, Protocol::Ipv6] {
             let destination = protocol.packets().read(protocol.destination());
             arriving.push(destination.clone().found_in(protocol.vips()).jump("to_vip"));
@@ -182,8 +145,8 @@ impl Ruleset {
 
     fn add_outgoing(&self, changes: &mut Transaction) {
         let mut from_vip = Vec::new();
-        let mut created = self.renewal(|offset| Field::Transport(UDP_HEADER_BYTES + offset, 8));
-        let mut leaving = vec![marked(self.marks.test).read(Field::Transport(UDP_HEADER_BYTES + 8, 8)).add_to(TESTED)];
+        let mut created = self.add_control(changes, &[Protocol::Ipv4, Protocol::Ipv6]);
+        let mut leaving = vec![self.record_test(8)];
         for protocol in [Protocol::Ipv4, Protocol::Ipv6] {
             let is_from_vip = protocol.packets().read(protocol.source()).found_in(protocol.vips());
             created.push(is_from_vip.clone().jump("created_from_vip"));
@@ -204,7 +167,7 @@ impl Ruleset {
     }
 
     fn add_arp(&self, changes: &mut Transaction) {
-        let arriving = self.renewal(|offset| Field::Network(ARP_BYTES + offset, 8));
+        let arriving = self.add_control(changes, &[Protocol::Arp]);
         changes.add_chain(&self.arp, "arriving", Some((libc::NF_ARP_IN, FIRST)), arriving);
         let arp = Protocol::Arp;
         let leaving = vec![
@@ -218,23 +181,38 @@ impl Ruleset {
     fn accept_if_leased(&self, protocol: Protocol, vip: Field) -> Rule {
         let slice = !(slices::length(self.lease) - 1);
         let has_role = protocol.packets().read(vip).found_in(protocol.open());
-        let has_lease = has_role.read(Field::Meta(MetaKey::TimeNs)).mask(&slice.to_ne_bytes()).found_in(LEASE);
+        let has_lease = has_role.read(TIME).mask(&slice.to_ne_bytes()).found_in(LEASE);
         has_lease.read(vip).found_in(protocol.open()).accept()
     }
 
-    /// Returns the rules that add the slices of a renewal to the lease, and then drop the packet.
-    fn renewal(&self, slice_at: impl Fn(u32) -> Field) -> Vec<Rule> {
-        let count = slices::COUNT as u32;
-        let mut rules = Vec::new();
-        for first in (0..count).step_by(SLICES_PER_RULE as usize) {
-            let end = first + SLICES_PER_RULE;
-            let mut rule = marked(self.marks.renewal);
-            for position in first..end {
-                rule = rule.read(slice_at(8 * position)).add_to(LEASE);
-            }
-            rules.push(if end == count { rule.discard() } else { rule });
+    /// Adds the chains for the agent's packets to one table, and returns the rules that lead to them.
+    fn add_control(&self, changes: &mut Transaction, protocols: &[Protocol]) -> Vec<Rule> {
+        let first = protocols[0];
+        let mut renewal = Vec::new();
+        for start in (0..slices::COUNT as u32).step_by(SLICES_PER_RULE as usize) {
+            let add = |rule: Rule, position| rule.change(SetChange::Add, LEASE, data(first, 8 * position, 8), TIME);
+            renewal.push((start..start + SLICES_PER_RULE).fold(Rule::default(), add));
         }
-        rules
+        renewal.push(Rule::default().discard());
+        changes.add_chain(self.table(first), "renewal", None, renewal);
+
+        let mut commands = vec![self.obey(first, Command::Revoke, 8, TIME)];
+        for &protocol in protocols {
+            let obey = |command| self.obey(protocol, command, protocol.address_bytes(), protocol.source());
+            commands.extend([Command::Open, Command::Close].map(obey));
+        }
+        changes.add_chain(self.table(first), "command", None, commands);
+        vec![marked(self.marks.renewal).jump("renewal"), marked(self.marks.command).jump("command")]
+    }
+
+    fn obey(&self, protocol: Protocol, command: Command, key_bytes: u32, listed_as: Field) -> Rule {
+        let (change, set) = command.effect(protocol);
+        let is_command = protocol.packets().read(data(protocol, 0, PREFIX_BYTES).into()).equals(&self.prefix(command));
+        is_command.change(change, set, data(protocol, PREFIX_BYTES, key_bytes), listed_as).discard()
+    }
+
+    fn record_test(&self, offset: u32) -> Rule {
+        marked(self.marks.test).change(SetChange::Add, TESTED, data(Protocol::Ipv4, offset, 8), TIME)
     }
 }
 

@@ -24,6 +24,12 @@ pub(super) fn until(lease_end: Nanos, length: Nanos) -> Option<[Nanos; COUNT]> {
     covering(wall, lease_end.saturating_sub(clock::now()), length)
 }
 
+/// Returns the end of the lease on the wall clock, or the present if it has ended. A stall makes the result earlier.
+pub(super) fn on_wall_clock(lease_end: Nanos) -> Nanos {
+    let wall = clock::wall();
+    wall.saturating_add(lease_end.saturating_sub(clock::now()))
+}
+
 /// The last slice is repeated to fill the array. Returns `None` if not even the current slice fits.
 fn covering(wall: Nanos, remaining: Nanos, length: Nanos) -> Option<[Nanos; COUNT]> {
     let first = wall / length;

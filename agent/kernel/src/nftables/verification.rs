@@ -13,10 +13,7 @@ use baton_types::ids::{MILLISECOND, Nanos};
 use socket2::{Domain, Socket, Type};
 use tracing::warn;
 
-use super::{
-    Installed, NftablesGate, fingerprint,
-    ruleset::{Protocol, TESTED},
-};
+use super::{Installed, NftablesGate, Protocol, fingerprint, ruleset::TESTED};
 use crate::{
     Interface, KernelError,
     gate_test::{await_packet, challenge},
@@ -33,27 +30,44 @@ pub(crate) struct NftablesTest {
     socket: Nftables,
     /// The generation of the ruleset in which the gate was last found intact.
     verified: Option<u32>,
+    /// The generation that was last searched for copies of a gate.
+    searched: Option<u32>,
     macs_due: Nanos,
 }
 
 impl NftablesTest {
     pub fn open() -> Result<Self, KernelError> {
-        Ok(Self { socket: Nftables::open()?, verified: None, macs_due: 0 })
+        let mut socket = Nftables::open()?;
+        socket.generation()?;
+        Ok(Self { socket, verified: None, searched: None, macs_due: 0 })
     }
 
-    /// Writes the gate again if it is damaged. After an error, it does not work.
+    /// Writes the gate again if it is damaged, and removes copies. After an error, it may not work.
     pub fn repair(&mut self, gate: &NftablesGate) -> Result<(), KernelError> {
         let generation = self.socket.generation()?;
+        self.repair_own(gate, generation)?;
+        if self.searched != Some(generation) {
+            gate.remove_copies(&mut self.socket)?;
+            self.searched = Some(generation);
+        }
+        Ok(())
+    }
+
+    fn repair_own(&mut self, gate: &NftablesGate, generation: u32) -> Result<(), KernelError> {
+        if gate.is_outdated() {
+            gate.rewrite()?;
+        }
         let Some(expected) = lock(&gate.state).installed.clone() else { return Ok(()) };
         let mut is_damaged = false;
         if self.verified != Some(generation) {
             if self.matches(&expected).unwrap_or(false) {
                 self.verified = Some(generation);
             } else {
-                // The core may have changed a role during the comparison.
+                // Another thread may have changed the gate during the comparison.
+                let _writing = lock(&gate.writing);
                 let state = lock(&gate.state);
                 is_damaged = state.installed.as_ref().is_some_and(|current| {
-                    current.roles == expected.roles && current.fingerprint == expected.fingerprint
+                    current.changes == expected.changes && current.fingerprint == expected.fingerprint
                 });
             }
         }

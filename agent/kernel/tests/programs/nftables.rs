@@ -3,7 +3,7 @@
 use std::{
     io::{Read as _, Write as _},
     net::{IpAddr, TcpListener, TcpStream, UdpSocket},
-    process::Command,
+    process::{Child, Command, Stdio},
     sync::Arc,
     time::Duration,
 };
@@ -63,6 +63,14 @@ impl Node {
     fn set_electorate(&self, voters: u16, lease: Nanos) {
         let kernel = Arc::clone(&self.kernel);
         self.ns.run(move || kernel.set_electorate(Electorate::new(voters, lease)));
+        if self.kernel.is_nftables_outdated() {
+            self.repair();
+        }
+    }
+
+    fn repair(&self) {
+        let kernel = Arc::clone(&self.kernel);
+        self.ns.run(move || GateTest::new(kernel).repair_nftables()).unwrap();
     }
 
     /// Makes the node the owner, and returns when its lease ends.
@@ -86,9 +94,21 @@ impl Node {
         table.lines().any(|line| line.starts_with(VIPS[0]) && line.contains("0x2 "))
     }
 
-    fn nft(&self, command: &'static str) {
-        assert!(self.ns.run(move || Command::new("nft").arg(command).status()).unwrap().success(), "{command}");
+    /// Runs the commands of a file, and returns their output.
+    fn nft(&self, commands: &str) -> String {
+        let commands = format!("{commands}\n");
+        let output = self.ns.run(move || start_nft(&commands).wait_with_output()).unwrap();
+        assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
     }
+}
+
+fn start_nft(commands: &str) -> Child {
+    let mut nft = Command::new("nft");
+    let mut nft =
+        nft.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    nft.stdin.take().unwrap().write_all(commands.as_bytes()).unwrap();
+    nft
 }
 
 fn passes(from: &UdpSocket, to: &UdpSocket) -> bool {
@@ -189,4 +209,75 @@ fn a_closed_gate_passes_the_end_of_a_connection_but_no_data() {
         client.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
         assert_eq!(client.read(&mut [0]).ok(), data.is_empty().then_some(0), "{vip} {data}");
     }
+}
+
+#[test]
+fn a_saved_ruleset_loads_and_neither_opens_the_gate_nor_keeps_it_closed() {
+    let node = Node::new();
+    node.serve_for(LEASE);
+    wait_until("all packets pass", || node.passing() == 4);
+    let saved = format!("flush ruleset\n{}", node.nft("list ruleset"));
+
+    node.nft(&saved);
+    node.repair();
+    wait_until("the owner serves", || node.passing() == 4 && node.answers_arp());
+
+    node.kernel.set_gate(0, 1, GateRole::Closed).unwrap();
+    node.nft(&saved);
+    // The node still holds the lease, and renews it for another group.
+    node.kernel.set_gate(1, 1, OWNER).unwrap();
+    assert_eq!((node.passing(), node.answers_arp()), (0, false));
+}
+
+#[test]
+fn a_copy_from_another_member_is_removed_but_the_gate_of_another_cluster_stays() {
+    let node = Node::new();
+    node.serve_for(LEASE);
+    let saved = node.nft("list ruleset");
+    node.nft(&saved.replace("baton_0000004d_1", "baton_0000004d_2"));
+    node.nft(&saved.replace("baton_0000004d_1", "baton_0000004e_1").replace(".100", ".200").replace(":100", ":200"));
+    assert_eq!(node.passing(), 0);
+    node.repair();
+    wait_until("the owner serves", || node.passing() == 4 && node.answers_arp());
+    assert_eq!(node.nft("list tables").matches("baton_0000004e_1").count(), 2);
+}
+
+/// Every transaction waits for those of other programs, and starts a new generation of the ruleset.
+#[test]
+fn roles_and_electorates_change_without_a_transaction() {
+    let node = Node::new();
+    let generation = || node.ns.run(|| baton_netlink::nftables::Nftables::open()?.generation()).unwrap();
+    let first = generation();
+    for _ in 0..3 {
+        node.serve_for(LEASE);
+        wait_until("the owner serves", || node.passing() == 4 && node.answers_arp());
+        node.kernel.set_gate(0, 1, GateRole::Closed).unwrap();
+        assert_eq!((node.passing(), node.answers_arp()), (0, false));
+    }
+    node.serve_for(LEASE);
+    node.set_electorate(0b11_0010, LEASE);
+    assert_eq!((node.passing(), node.answers_arp()), (0, false));
+    assert_eq!(generation(), first);
+}
+
+#[test]
+fn a_gate_closes_although_its_tables_have_just_been_deleted_or_restored() {
+    let node = Node::new();
+    for is_restored in [false, true] {
+        node.serve_for(LEASE);
+        node.nft(&format!("flush ruleset\n{}", if is_restored { node.nft("list ruleset") } else { String::new() }));
+        node.kernel.set_gate(0, 1, GateRole::Closed).unwrap();
+        assert_eq!((node.passing(), node.answers_arp(), node.kernel.is_nftables_outdated()), (0, false, false));
+    }
+}
+
+#[test]
+fn an_owner_serves_between_a_longer_lease_and_the_new_rules() {
+    let node = Node::new();
+    node.kernel.set_electorate(Electorate::new(0b1110, 8 * LEASE));
+    assert!(node.kernel.is_nftables_outdated());
+    node.serve_for(8 * LEASE);
+    wait_until("all packets pass", || node.passing() == 4);
+    node.repair();
+    assert_eq!((node.passing(), node.kernel.is_nftables_outdated()), (4, false));
 }

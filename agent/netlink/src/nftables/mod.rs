@@ -18,7 +18,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
 
 pub use self::{
-    rule::{Field, MetaKey, Rule},
+    rule::{Field, MetaKey, Payload, Rule, SetChange},
     transaction::{SetKind, Transaction},
 };
 use crate::{
@@ -32,6 +32,7 @@ const OBJECT: &str = "the nftables ruleset";
 const HEADER_LEN: usize = 4;
 /// Attributes from linux/netfilter/nf_tables.h.
 const GEN_ID: u16 = 1;
+const TABLE_NAME: u16 = 1;
 const SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const SET_ELEM_KEY: u16 = 1;
 const DATA_VALUE: u16 = 1;
@@ -67,7 +68,7 @@ impl Table {
 }
 
 /// A socket for the ruleset of the network namespace in which it was opened. A change waits while
-/// another program commits one, and a read does not.
+/// another program commits one, and so may closing the socket. A read does not.
 #[derive(Debug)]
 pub struct Nftables(NetlinkSocket);
 
@@ -79,6 +80,11 @@ impl Nftables {
     /// Applies all changes, or none.
     pub fn commit(&mut self, transaction: Transaction) -> Result<(), NetlinkError> {
         self.0.send_transaction(&mut transaction.finish(), OBJECT)
+    }
+
+    /// Waits until no other program's transaction is in progress.
+    pub fn await_turn(&mut self) -> Result<(), NetlinkError> {
+        self.commit(Transaction::begin())
     }
 
     /// Lets the kernel prepare the changes, and then discard them.
@@ -94,6 +100,17 @@ impl Nftables {
         wire::attribute(&response, HEADER_LEN, GEN_ID).and_then(|id| wire::u32_at(id, 0)).ok_or(UNDECODABLE)
     }
 
+    pub fn tables(&mut self, family: Family) -> Result<Vec<Table>, NetlinkError> {
+        let body = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
+        let request = NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), body);
+        let mut tables = Vec::new();
+        self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
+            let name = wire::attribute(payload, HEADER_LEN, TABLE_NAME).unwrap_or_default();
+            tables.push(Table { family, name: String::from_utf8_lossy(name).trim_end_matches('\0').to_owned() });
+        })?;
+        Ok(tables)
+    }
+
     /// Returns a table's attributes and rules as opaque bytes, which are empty if it does not exist.
     pub fn fingerprint(&mut self, table: &Table) -> Result<Vec<u8>, NetlinkError> {
         let Some(found) = self.get(&table.message(NfTablesMessage::GetTable(table.itself())))? else {
@@ -107,17 +124,21 @@ impl Nftables {
         Ok(bytes)
     }
 
+    /// Returns the keys of a set, or none if it does not exist.
     pub fn keys(&mut self, table: &Table, set: &str) -> Result<BTreeSet<Key>, NetlinkError> {
         let request = table.message(NfTablesMessage::GetSetElement(table.elements(set, &[])));
         let mut keys = BTreeSet::new();
-        self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
+        let listed = self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
             let list = wire::attribute(payload, HEADER_LEN, SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
             for (_, element) in wire::attributes(list, 0) {
                 let key = wire::attribute(element, 0, SET_ELEM_KEY).unwrap_or_default();
                 keys.extend(wire::attribute(key, 0, DATA_VALUE).map(<[u8]>::to_vec));
             }
-        })?;
-        Ok(keys)
+        });
+        match listed {
+            Err(error) if error.errno() != Some(Errno::NOENT) => Err(error),
+            _ => Ok(keys),
+        }
     }
 
     pub fn contains(&mut self, table: &Table, set: &str, key: Key) -> Result<bool, NetlinkError> {

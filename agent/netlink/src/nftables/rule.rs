@@ -3,8 +3,8 @@
 use netlink_packet_core::DefaultNla;
 pub use netlink_packet_netfilter::nftables::MetaKey;
 use netlink_packet_netfilter::nftables::{
-    Bitwise, Cmp, DataAttribute, ExpressionAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta, Operator,
-    Payload, Register, RuleAttribute, Verdict, VerdictAttribute,
+    self, Bitwise, Cmp, DataAttribute, ExpressionAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta,
+    Operator, Register, RuleAttribute, Verdict, VerdictAttribute,
 };
 
 /// Values of the `fib` expression, from linux/netfilter/nf_tables.h.
@@ -13,6 +13,8 @@ const FIB_RESULT_ADDRTYPE: u32 = 3;
 const FIB_SADDR: u32 = 1;
 const FIB_DADDR: u32 = 2;
 const FIB_IIF: u32 = 8;
+const DYNSET_OP_DELETE: u32 = 2;
+const REGISTER_BYTES: u32 = 4;
 
 /// A property of a packet. The fields of a header have an offset and a length in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +30,26 @@ pub enum Field {
     RouteBack,
 }
 
+/// Bytes that follow a header, such as `Field::Transport`. The offset counts from that header's beginning.
+#[derive(Clone, Copy, Debug)]
+pub struct Payload {
+    pub after: fn(u32, u32) -> Field,
+    pub offset: u32,
+    pub length: u32,
+}
+
+impl From<Payload> for Field {
+    fn from(payload: Payload) -> Self {
+        (payload.after)(payload.offset, payload.length)
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SetChange {
+    Add,
+    Delete,
+}
+
 #[derive(Clone, Debug, Default)]
 #[must_use]
 pub struct Rule(Vec<ListAttribute<ExpressionAttribute>>);
@@ -40,17 +62,7 @@ impl Rule {
 
     /// Selects the field for the following steps.
     pub fn read(self, field: Field) -> Self {
-        match field {
-            Field::Meta(key) => {
-                self.step("meta", Expressions::Meta(vec![Meta::Key(key), Meta::DestinationRegister(Register::Reg1)]))
-            }
-            Field::Ethernet(offset, length) => self.payload(libc::NFT_PAYLOAD_LL_HEADER, offset, length),
-            Field::Network(offset, length) => self.payload(libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
-            Field::Transport(offset, length) => self.payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length),
-            Field::SourceType => self.fib(FIB_RESULT_ADDRTYPE, FIB_SADDR),
-            Field::DestinationType => self.fib(FIB_RESULT_ADDRTYPE, FIB_DADDR),
-            Field::RouteBack => self.fib(FIB_RESULT_OIF, FIB_DADDR | FIB_IIF),
-        }
+        self.read_into(Register::Reg1, field)
     }
 
     pub fn mask(self, mask: &[u8]) -> Self {
@@ -79,11 +91,22 @@ impl Rule {
         )
     }
 
-    /// Adds the field to a set. An element that exists keeps its timeout.
-    pub fn add_to(self, set: &str) -> Self {
+    /// Adds a key to a set, or deletes it. An element that exists keeps its timeout.
+    ///
+    /// `key` is raw payload, which nft 1.1 lists but refuses to load for a set of times or addresses. The key
+    /// therefore overwrites the register of `listed_as`, a field of the right type that the packet must have. nft
+    /// lists only that field, so a saved rule loads with every version, but does not do the same.
+    pub fn change(self, change: SetChange, set: &str, key: Payload, listed_as: Field) -> Self {
+        let operation = match change {
+            SetChange::Add => libc::NFT_DYNSET_OP_ADD as u32,
+            SetChange::Delete => DYNSET_OP_DELETE,
+        };
         let name = DefaultNla::new(1, [set.as_bytes(), &[0]].concat());
-        let operation = number(3, libc::NFT_DYNSET_OP_ADD as u32);
-        self.untyped("dynset", vec![name, operation, number(4, libc::NFT_REG_1 as u32)])
+        let from_previous_register =
+            Payload { offset: key.offset - REGISTER_BYTES, length: key.length + REGISTER_BYTES, ..key };
+        self.read_into(Register::Reg32_01, listed_as)
+            .read(from_previous_register.into())
+            .untyped("dynset", vec![name, number(3, operation), number(4, libc::NFT_REG32_01 as u32)])
     }
 
     /// Ends this table's treatment of the packet at this hook. Other tables can still drop it.
@@ -103,18 +126,34 @@ impl Rule {
         RuleAttribute::Expressions(self.0)
     }
 
-    fn payload(self, base: i32, offset: u32, length: u32) -> Self {
+    fn read_into(self, register: Register, field: Field) -> Self {
+        match field {
+            Field::Meta(key) => {
+                self.step("meta", Expressions::Meta(vec![Meta::Key(key), Meta::DestinationRegister(register)]))
+            }
+            Field::Ethernet(offset, length) => self.payload(register, libc::NFT_PAYLOAD_LL_HEADER, offset, length),
+            Field::Network(offset, length) => self.payload(register, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, length),
+            Field::Transport(offset, length) => {
+                self.payload(register, libc::NFT_PAYLOAD_TRANSPORT_HEADER, offset, length)
+            }
+            Field::SourceType => self.fib(register, FIB_RESULT_ADDRTYPE, FIB_SADDR),
+            Field::DestinationType => self.fib(register, FIB_RESULT_ADDRTYPE, FIB_DADDR),
+            Field::RouteBack => self.fib(register, FIB_RESULT_OIF, FIB_DADDR | FIB_IIF),
+        }
+    }
+
+    fn payload(self, register: Register, base: i32, offset: u32, length: u32) -> Self {
         let attributes = vec![
-            Payload::DestinationRegister(Register::Reg1),
-            Payload::Base(base.cast_unsigned()),
-            Payload::Offset(offset),
-            Payload::Len(length),
+            nftables::Payload::DestinationRegister(register),
+            nftables::Payload::Base(base.cast_unsigned()),
+            nftables::Payload::Offset(offset),
+            nftables::Payload::Len(length),
         ];
         self.step("payload", Expressions::Payload(attributes))
     }
 
-    fn fib(self, result: u32, flags: u32) -> Self {
-        self.untyped("fib", vec![number(1, libc::NFT_REG_1 as u32), number(2, result), number(3, flags)])
+    fn fib(self, register: Register, result: u32, flags: u32) -> Self {
+        self.untyped("fib", vec![number(1, register.into()), number(2, result), number(3, flags)])
     }
 
     fn compare(self, operator: Operator, value: &[u8]) -> Self {

@@ -15,7 +15,8 @@ use crate::batch::Batch;
 
 /// The elements of one request must fit into an attribute of 64 KiB.
 const ELEMENTS_MAX: usize = 1024;
-const TIMES_MAX: u32 = 65_535;
+/// The size of a set that rules can change. A deleted element counts until the kernel has collected it.
+const SIZE: u32 = 65_535;
 /// The data types of nft(8). The kernel only stores them.
 const TYPE_IPV4: u32 = 7;
 const TYPE_IPV6: u32 = 8;
@@ -24,8 +25,10 @@ const TYPE_DATE: u32 = 43;
 /// What a set contains.
 #[derive(Clone, Copy, Debug)]
 pub enum SetKind {
-    Ipv4,
-    Ipv6,
+    Addresses {
+        is_ipv6: bool,
+        is_changed_by_rules: bool,
+    },
     /// Values of `meta time`, which rules can add, and which expire.
     Times {
         timeout_ms: u64,
@@ -59,14 +62,21 @@ impl Transaction {
             SetAttribute::Id(self.0.len() as u32),
         ];
         match kind {
-            SetKind::Ipv4 => attributes.extend([SetAttribute::KeyType(TYPE_IPV4), SetAttribute::KeyLen(4)]),
-            SetKind::Ipv6 => attributes.extend([SetAttribute::KeyType(TYPE_IPV6), SetAttribute::KeyLen(16)]),
+            SetKind::Addresses { is_ipv6, is_changed_by_rules } => {
+                let (kind, length) = if is_ipv6 { (TYPE_IPV6, 16) } else { (TYPE_IPV4, 4) };
+                attributes.extend([SetAttribute::KeyType(kind), SetAttribute::KeyLen(length)]);
+                if is_changed_by_rules {
+                    // Older kernels collect deleted elements only in a set that permits timeouts.
+                    attributes.push(SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval));
+                    attributes.push(SetAttribute::Description(vec![SetDescription::Size(SIZE)]));
+                }
+            }
             SetKind::Times { timeout_ms } => attributes.extend([
                 SetAttribute::KeyType(TYPE_DATE),
                 SetAttribute::KeyLen(8),
                 SetAttribute::Flags(SetFlags::Timeout | SetFlags::Eval),
                 SetAttribute::Timeout(timeout_ms),
-                SetAttribute::Description(vec![SetDescription::Size(TIMES_MAX)]),
+                SetAttribute::Description(vec![SetDescription::Size(SIZE)]),
                 SetAttribute::UserData(typeof_meta_time()),
             ]),
         }
@@ -76,12 +86,6 @@ impl Transaction {
     pub fn add_elements(&mut self, table: &Table, set: &str, keys: &[Key]) {
         for keys in keys.chunks(ELEMENTS_MAX) {
             self.push(table, NLM_F_CREATE, NfTablesMessage::NewSetElement(table.elements(set, keys)));
-        }
-    }
-
-    pub fn delete_elements(&mut self, table: &Table, set: &str, keys: &[Key]) {
-        for keys in keys.chunks(ELEMENTS_MAX) {
-            self.push(table, 0, NfTablesMessage::DeleteSetElement(table.elements(set, keys)));
         }
     }
 

@@ -17,7 +17,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use tokio::sync::mpsc::Sender;
-use tracing::{error, info, warn};
+use tracing::{debug, error, info, warn};
 
 pub use self::judge::Verdict;
 use self::judge::{Damage, Judge};
@@ -93,6 +93,13 @@ impl GateWatch {
         self.changes.try_send(()).ok();
     }
 
+    /// Has the gate in nftables written again at once if it needs that. Never blocks.
+    pub fn gate_changed(&self, kernel: &Kernel) {
+        if kernel.is_nftables_outdated() {
+            self.changes.try_send(()).ok();
+        }
+    }
+
     /// The problems that the last check found.
     pub fn warnings(&self) -> Vec<String> {
         self.report.load().warnings.clone()
@@ -129,6 +136,10 @@ impl Worker {
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return,
             };
+            if self.kernel.is_nftables_outdated() {
+                // The next check reports a failure.
+                self.test.repair_nftables().ok();
+            }
             if notified || (!self.uncovered.is_empty() && attempted.elapsed() >= RETRY) {
                 self.attach_to_new_interfaces();
                 attempted = time::Instant::now();
@@ -206,6 +217,12 @@ impl Worker {
             && let Some(attempts @ 2..) = self.contests.recovered()
         {
             info!(attempts, "gate is no longer displaced by another program");
+        }
+        if self.judge.is_reliable(now)
+            && self.uncovered.is_empty()
+            && let Err(error) = self.kernel.remove_nftables()
+        {
+            debug!(error = causes(&error), "cannot remove the gate from nftables; will retry");
         }
 
         let (found, condition) = diagnose(&self.store.config().this.name, &faults, nftables.err(), has_nftables);

@@ -236,9 +236,9 @@ impl Datapath for KernelDatapath {
         if role == GateRole::Closed && matches!(self.tables.gates().state(slot).1, GateRole::Owner { .. }) {
             self.recovery.gate_closing(slot);
         }
-        self.kernel
-            .set_gate(slot, epoch, role)
-            .map_err(|error| format!("cannot set the gate of group {group}: {}", causes(&error)))
+        let result = self.kernel.set_gate(slot, epoch, role);
+        self.gate_watch.gate_changed(&self.kernel);
+        result.map_err(|error| format!("cannot set the gate of group {group}: {}", causes(&error)))
     }
 
     fn set_electorate(&mut self, electorate: Electorate) {
@@ -251,6 +251,7 @@ impl Datapath for KernelDatapath {
             Some(_) => info!(%lease, members = %names.join(","), "lease requires a majority"),
         }
         self.kernel.set_electorate(electorate);
+        self.gate_watch.gate_changed(&self.kernel);
     }
 
     fn set_gate_index(&mut self, index: Index) {

@@ -13,6 +13,8 @@ const QUICK_REPAIRS: usize = 3;
 const SUSPICION: Duration = Duration::from_secs(2);
 /// How long a gate must work before the node is trusted again.
 const PROBATION: Duration = Duration::from_secs(3);
+/// How long the BPF programs must pass their tests before they do without the help of nftables.
+const RELIABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// What is wrong with the BPF programs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +61,7 @@ pub(super) struct Judge {
     verdict: Verdict,
     faulty_at: Instant,
     damaged_since: Option<Instant>,
+    intact_since: Option<Instant>,
 }
 
 impl Judge {
@@ -66,9 +69,16 @@ impl Judge {
     pub fn observe_damage(&mut self, now: Instant, damage: Option<Damage>) {
         if damage.is_none() {
             self.damaged_since = None;
-        } else if self.damaged_since.is_none() {
-            self.damaged_since = Some(now);
+            self.intact_since.get_or_insert(now);
+        } else {
+            self.intact_since = None;
+            self.damaged_since.get_or_insert(now);
         }
+    }
+
+    /// Returns whether earlier damage has passed, including any that the previous agent has seen.
+    pub fn is_reliable(&self, now: Instant) -> bool {
+        self.intact_since.is_some_and(|since| now.since(since) >= RELIABLE_AFTER)
     }
 
     /// Returns whether the evidence justifies a repair, or giving up the groups.
@@ -153,5 +163,17 @@ mod tests {
             judge.observe(at(second), found);
             assert_eq!(judge.verdict(), expected, "at {second} s");
         }
+    }
+
+    #[test]
+    fn the_programs_are_reliable_again_once_they_have_passed_every_test_for_a_while() {
+        let (mut judge, start) = (Judge::default(), Instant::BOOT);
+        judge.observe_damage(start, None);
+        assert!(!judge.is_reliable(start) && judge.is_reliable(start + RELIABLE_AFTER));
+        let later = start + 2 * RELIABLE_AFTER;
+        judge.observe_damage(later, Some(Damage::Suspected));
+        assert!(!judge.is_reliable(later + RELIABLE_AFTER));
+        judge.observe_damage(later, None);
+        assert!(!judge.is_reliable(later + RELIABLE_AFTER / 2) && judge.is_reliable(later + RELIABLE_AFTER));
     }
 }
