@@ -11,6 +11,7 @@ mod bpf;
 mod build_times;
 mod chaos;
 mod check;
+mod debian;
 mod demo;
 #[cfg(test)]
 mod features;
@@ -18,6 +19,7 @@ mod fuzz;
 mod haproxy;
 mod image;
 mod lint;
+mod nftables;
 mod package;
 mod release;
 mod run;
@@ -70,6 +72,8 @@ enum Task {
     Versions(versions::Arguments),
     /// Test the HAProxy versions of other Debian suites.
     Haproxy(haproxy::Arguments),
+    /// Test the gate with the nft of other Debian suites.
+    Nftables(nftables::Arguments),
     /// Fuzz the parsers of external input using libFuzzer.
     Fuzz(fuzz::Arguments),
     /// Run tests in QEMU virtual machines, including on other kernels.
@@ -112,6 +116,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Soak(arguments) => chaos::execute("baton-soak", &arguments),
         Task::Versions(arguments) => versions::execute(&arguments),
         Task::Haproxy(arguments) => haproxy::execute(&arguments),
+        Task::Nftables(arguments) => nftables::execute(&arguments),
         Task::Fuzz(arguments) => fuzz::execute(&arguments),
         Task::Vm(arguments) => vm::execute(&arguments),
         Task::Package(arguments) => package::execute(&arguments).map(drop),

@@ -5,7 +5,13 @@ mod prove;
 mod results;
 mod shards;
 
-use std::{collections::BTreeSet, ffi::OsStr, process::Command, thread, time::Instant};
+use std::{
+    collections::BTreeSet,
+    ffi::{OsStr, OsString},
+    process::Command,
+    thread,
+    time::Instant,
+};
 
 use anyhow::{Result, anyhow, ensure};
 use clap::ValueEnum as _;
@@ -54,6 +60,7 @@ const HAPROXY_TESTS: [&str; 7] = [
     "moves::keepalive::moves_under_load_over_ipv4",
     "moves::reloads::",
 ];
+const NFTABLES_TESTS: &str = "baton-kernel::programs::nftables::";
 
 impl Arguments {
     fn shards(&self) -> Result<BTreeSet<Shard>> {
@@ -113,6 +120,17 @@ pub fn with_haproxy(version: &str) -> Result<()> {
         tests.extend(selected);
     }
     results.run_as(&format!("_with_{version}"), &tests, &[])?;
+    results.finish()
+}
+
+/// Runs the tests of the gate in nftables with each `PATH`, and labels their results with its name.
+pub fn with_nft(paths: &[(&str, OsString)]) -> Result<()> {
+    let mut results = Results::default();
+    let tests = select(&build(None, &mut results)?, |test| test.name().starts_with(NFTABLES_TESTS));
+    ensure!(!tests.is_empty(), "no test begins with `{NFTABLES_TESTS}`; update xtask/src/test/mod.rs");
+    for (name, path) in paths {
+        results.run_as(&format!("_with_{name}"), &tests, &[("PATH", path)])?;
+    }
     results.finish()
 }
 
