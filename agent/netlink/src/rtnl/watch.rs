@@ -9,9 +9,11 @@ use std::{
     net::IpAddr,
 };
 
+use baton_host::tasks::{Blocking, spawn_blocking};
 use libc::{RTM_DELROUTE, RTM_NEWROUTE};
 use netlink_packet_route::RouteNetlinkMessage;
 use rtnetlink::MulticastGroup::{self, Ipv4Ifaddr, Ipv4Route, Ipv4Rule, Ipv6Ifaddr, Ipv6Route, Ipv6Rule};
+use rustix::io::Errno;
 
 use crate::{
     NetlinkError, RequestSocket,
@@ -48,7 +50,8 @@ pub enum Event {
 /// A subscription to the network configuration of one namespace.
 pub struct Watch {
     notifications: Notifications,
-    requests: RequestSocket,
+    /// The listing that is in progress after notifications were lost.
+    listing: Option<Blocking<Result<Listing, NetlinkError>>>,
     state: State,
     resyncs: u64,
     /// Set when events may have been lost, and cleared only by a successful resync.
@@ -67,16 +70,11 @@ impl Watch {
     pub fn open() -> Result<Self, NetlinkError> {
         // Subscribe before listing, so that a change in between is seen twice rather than never.
         let notifications = Notifications::open(&GROUPS, &route_filter())?;
-        let mut watch = Self {
-            notifications,
-            requests: RequestSocket::open()?,
-            state: State::default(),
-            resyncs: 0,
-            out_of_sync: false,
-        };
-        watch.resync()?;
-        watch.state.events.clear();
-        Ok(watch)
+        let mut state = State::default();
+        let (links, addresses) = list(RequestSocket::open()?)?;
+        state.replace(links, addresses);
+        state.events.clear();
+        Ok(Self { notifications, listing: None, state, resyncs: 0, out_of_sync: false })
     }
 
     /// Returns the last known interfaces, ordered by ifindex.
@@ -111,11 +109,7 @@ impl Watch {
                 return Ok(event);
             }
             if self.out_of_sync {
-                if let Err(error) = self.resync() {
-                    // The socket may be in the middle of a dump, and would refuse the next one.
-                    self.requests = RequestSocket::open()?;
-                    return Err(error);
-                }
+                self.resync().await?;
                 self.out_of_sync = false;
                 self.resyncs += 1;
                 self.state.events.push_back(Event::Resynced);
@@ -127,13 +121,30 @@ impl Watch {
         }
     }
 
-    fn resync(&mut self) -> Result<(), NetlinkError> {
-        // Queued notifications are older than the dump.
-        self.notifications.discard()?;
-        let links = link::list(&mut self.requests)?;
-        self.state.replace(links, address::list(&mut self.requests, 0)?);
+    /// A listing waits for the kernel's routing lock, which any program can hold, so another thread makes it.
+    async fn resync(&mut self) -> Result<(), NetlinkError> {
+        let listing = match &mut self.listing {
+            Some(listing) => listing,
+            none => {
+                // Queued notifications are older than the listing.
+                self.notifications.discard()?;
+                let socket = RequestSocket::open()?;
+                none.insert(spawn_blocking(move || list(socket)))
+            }
+        };
+        let listed = listing.await;
+        self.listing = None;
+        let (links, addresses) =
+            listed.map_err(|_| NetlinkError::Transport { action: "list", errno: Errno::CANCELED })??;
+        self.state.replace(links, addresses);
         Ok(())
     }
+}
+
+type Listing = (Vec<Link>, BTreeSet<AssignedAddress>);
+
+fn list(mut socket: RequestSocket) -> Result<Listing, NetlinkError> {
+    Ok((link::list(&mut socket)?, address::list(&mut socket, 0)?))
 }
 
 /// The last known configuration, and the events that have not been returned yet.
