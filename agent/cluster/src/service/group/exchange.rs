@@ -151,7 +151,8 @@ impl GroupWatch {
         from: VoterId,
         report: &ServiceReport,
     ) {
-        if seen.runs_alone() {
+        // The sender has another log, even if a restarted agent has not applied its own yet.
+        if seen.runs_alone() || seen.view.tie_breaker.alone == Some(seen.me()) {
             return;
         }
         let known = self.received.get(&from);

@@ -238,6 +238,16 @@ fn outage_and_recovery() -> [Vec<ServiceReport>; 2] {
 }
 
 #[test]
+fn a_node_whose_log_says_that_it_is_alone_ignores_reports_before_it_has_applied_that() {
+    let mut node = Member::new(B);
+    node.bench.view.tie_breaker.alone = Some(B);
+    for reports in outage_and_recovery() {
+        node.hear(&reports);
+    }
+    assert_eq!(node.downtimes(), []);
+}
+
+#[test]
 fn a_former_owners_late_report_of_service_does_not_shorten_an_outage() {
     let [outage, recovery] = outage_and_recovery();
     let mut standby = Member::new(B);
