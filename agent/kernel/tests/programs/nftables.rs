@@ -113,7 +113,12 @@ fn start_nft(commands: &str) -> Child {
 
 fn passes(from: &UdpSocket, to: &UdpSocket) -> bool {
     to.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
-    from.send_to(b"x", to.local_addr().unwrap()).is_ok() && to.recv(&mut [0]).is_ok()
+    // An earlier datagram may have waited for ARP.
+    let (sent, mut received) = (clock::now().to_ne_bytes(), [0; 8]);
+    if from.send_to(&sent, to.local_addr().unwrap()).is_ok() {
+        while received != sent && to.recv(&mut received).is_ok() {}
+    }
+    received == sent
 }
 
 #[test]
