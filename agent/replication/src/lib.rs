@@ -103,6 +103,8 @@ pub struct Instance {
     pub durability: Durability,
     /// Whether the server has data, if its position cannot show that.
     pub has_user_data: bool,
+    /// Whether it has tables or keys, and not only empty schemas. A server that has replicated need not say.
+    pub has_contents: bool,
     /// Whether a replica receives writes without acknowledging them.
     pub is_not_acknowledging: bool,
     /// The branches of which this server has every confirmed write, although it may lack their ends.

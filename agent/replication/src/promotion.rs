@@ -12,6 +12,8 @@ pub enum Decision {
     YieldTo(VoterId),
     /// This node may have confirmed writes that the owner lacks, and its server has not responded.
     WaitFor(VoterId),
+    /// This node has other data from before the replication. Only an operator knows which is right.
+    AskAbout(VoterId),
 }
 
 /// Whether a failover prefers the previous primary if that has more writes. They are unconfirmed,
@@ -31,6 +33,9 @@ pub fn decide(me: VoterId, own: &Instance, set: &ReplicaSet, peers: &BTreeMap<Vo
         && let Some(node) = servers.first_without_response()
     {
         return Decision::WaitFor(node);
+    }
+    if let Some(node) = servers.first_with_unrelated_data() {
+        return Decision::AskAbout(node);
     }
     let mut ahead = Vec::new();
     for (&node, peer) in peers {
@@ -112,6 +117,17 @@ impl Servers<'_> {
             has_current_replica |= is_current;
         }
         has_current_replica
+    }
+
+    /// Before the first promotion, positions order two servers only if one has replicated from the other.
+    fn first_with_unrelated_data(&self) -> Option<VoterId> {
+        if self.set.primary.is_some() || !self.own.has_contents {
+            return None;
+        }
+        let descends = |from: &Instance, to: &Instance| !from.tips.is_empty() && to.contains(from);
+        let is_unrelated =
+            |other: &Instance| other.has_contents && !descends(other, self.own) && !descends(self.own, other);
+        self.peers.keys().copied().find(|node| self.instance(*node).is_some_and(is_unrelated))
     }
 
     /// Whether another server at the owner's position may still have more data.

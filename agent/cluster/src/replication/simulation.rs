@@ -143,7 +143,7 @@ impl World {
         } else {
             decide(node, &own, &set, &self.peers(node))
         } {
-            Decision::WaitFor(_) => {}
+            Decision::WaitFor(_) | Decision::AskAbout(_) => {}
             Decision::YieldTo(other) => assert!(self.commit(by, set.yielding(node, Some(other)))),
             Decision::Promote => {
                 let mut next = set.promoting(node, Mode::Synchronous);
@@ -315,6 +315,27 @@ fn a_tie_goes_to_the_server_with_data_or_to_the_last_primary() {
         |id: &str| Instance { has_restarted: true, tips: [(id.to_owned(), 0)].into(), ..Instance::default() };
     assert_eq!(decision(Some(other), &restarted("a"), &restarted("b")), Decision::YieldTo(other));
     assert_eq!(decision(Some(me), &restarted("a"), &restarted("b")), Decision::Promote);
+}
+
+#[test]
+fn an_operator_chooses_between_unrelated_data_before_the_first_promotion() {
+    let [me, other] = [VoterId(1), VoterId(2)];
+    let decision = |set: &ReplicaSet, own: &Instance, theirs: &Instance| {
+        decide(me, own, set, &[(other, Peer { instance: Some(theirs.clone()), ..Peer::default() })].into())
+    };
+    let at = |branch: &str, position| {
+        let history = BTreeMap::from([(branch.to_owned(), position)]);
+        Instance { has_contents: true, received: position, tips: history.clone(), history, ..Instance::default() }
+    };
+    let (first, unlogged) = (ReplicaSet::initial([me, other]), Instance { has_contents: true, ..Instance::default() });
+    for (own, theirs) in [(&unlogged, &unlogged), (&at("a", 9), &unlogged), (&at("a", 9), &at("b", 5))] {
+        assert_eq!(decision(&first, own, theirs), Decision::AskAbout(other));
+        assert_eq!(decision(&first, theirs, own), Decision::AskAbout(other));
+        assert_eq!(decision(&ReplicaSet { approved: Some(me), ..first.clone() }, own, theirs), Decision::Promote);
+    }
+    assert_eq!(decision(&first, &at("a", 9), &at("a", 5)), Decision::Promote);
+    assert_eq!(decision(&first, &at("a", 5), &at("a", 9)), Decision::YieldTo(other));
+    assert_eq!(decision(&first, &unlogged, &Instance::default()), Decision::Promote);
 }
 
 #[test]

@@ -32,6 +32,8 @@ const STATUS: &str = "SHOW SLAVE STATUS; SELECT @@read_only AS is_read_only, @@s
     SELECT MAX(IF(variable_name = 'RPL_SEMI_SYNC_MASTER_STATUS', variable_value, '')) AS waits, \
     MAX(IF(variable_name = 'RPL_SEMI_SYNC_SLAVE_STATUS', variable_value, '')) AS acknowledges \
     FROM information_schema.global_status WHERE variable_name LIKE 'RPL_SEMI_SYNC_%_STATUS'";
+const USER_TABLES: &str = "SELECT COUNT(*) AS user_tables FROM information_schema.tables \
+    WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
 /// ER_MASTER_FATAL_ERROR_READING_BINLOG: the primary's log does not have the replica's position.
 const POSITION_NOT_FOUND: &str = "1236";
 /// The file in which the server keeps its connection to the primary.
@@ -186,8 +188,12 @@ impl Database for MariaDb {
         let lists = ["logged", "replicated", "Gtid_IO_Pos"].map(|name| status.text(name));
         let history = gtids(&lists[..2]);
         let tips = newest(&history);
+        let is_primary = matches!(status.text("is_read_only"), "0" | "OFF");
+        // Listing the tables can be slow, and matters only before the first promotion.
+        let is_new = !is_primary && status.text("replicated").is_empty();
         Ok(Instance {
-            is_primary: matches!(status.text("is_read_only"), "0" | "OFF"),
+            is_primary,
+            has_contents: is_new && Fields::parse(&self.sql(USER_TABLES).await?).number("user_tables")? > 0,
             is_following: status.text("Slave_IO_Running") == "Yes"
                 && status.text("Slave_SQL_Running") == "Yes"
                 && status.text("Using_Gtid") != "No",

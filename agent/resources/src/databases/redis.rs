@@ -157,6 +157,7 @@ fn parse(output: &str) -> Outcome<Instance> {
         history: parent.into_iter().chain([branch]).collect(),
         tips: if has_keys { [tip].into() } else { BTreeMap::new() },
         mode: Mode::Asynchronous,
+        has_contents: has_keys,
         ..Instance::default()
     })
 }

@@ -25,7 +25,7 @@ enum Step {
     Promote(Mode),
     /// Release the group, in favor of this node if one is known to be better.
     Yield(Option<VoterId>, String),
-    /// Compare again, because a promotion could lose writes for this reason.
+    /// Compare again, because a promotion could lose data. The text has the reason and the remedy.
     Wait(String),
 }
 
@@ -79,7 +79,6 @@ impl Replicas {
                 }
                 Step::Wait(_) if attempt.is_patient => sleep(CATCH_UP_INTERVAL).await,
                 Step::Wait(reason) => {
-                    let reason = self.with_remedy(&reason);
                     if view.set.unproven != Some(view.me) {
                         self.write(epoch, ReplicaSet { unproven: Some(view.me), ..view.set }).await?;
                     }
@@ -125,9 +124,18 @@ impl Replicas {
         self.write(epoch, ReplicaSet { approved: Some(me), ..set }).await
     }
 
-    fn with_remedy(&self, reason: &str) -> String {
+    fn wait(&self, reason: &str) -> Step {
         let ResourceInfo { group, node, .. } = &self.info;
-        format!("{reason}; to give up those writes, run `baton group accept-loss {group} {node}`")
+        Step::Wait(format!("{reason}; to give up those writes, run `baton group accept-loss {group} {node}`"))
+    }
+
+    fn ask_about(&self, other: VoterId) -> Step {
+        let (ResourceInfo { group, node, .. }, other) = (&self.info, self.name_of(other));
+        Step::Wait(format!(
+            "{node} and {other} both have data from before the replication, and Baton cannot tell which is right; \
+             to keep that of {node}, run `baton group accept-loss {group} {node}`, and to keep that of {other}, \
+             begin with `baton ban {group} {node}`"
+        ))
     }
 
     fn warn_operator(&self, reason: &str) -> Warned<'_> {
@@ -161,10 +169,11 @@ impl Replicas {
         Ok(match decision {
             Decision::YieldTo(node) => Step::Yield(Some(node), format!("{} has newer data", self.name_of(node))),
             Decision::WaitFor(node) => {
-                Step::Wait(format!("{} may have newer writes, and its server does not respond", self.name_of(node)))
+                self.wait(&format!("{} may have newer writes, and its server does not respond", self.name_of(node)))
             }
+            Decision::AskAbout(node) => self.ask_about(node),
             Decision::Promote if would_drop_writes && !may_drop_writes => {
-                Step::Wait("the server has not applied all the writes that it has received".to_owned())
+                self.wait("the server has not applied all the writes that it has received")
             }
             Decision::Promote => Step::Promote(own.mode),
         })

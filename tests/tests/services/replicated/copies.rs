@@ -149,3 +149,32 @@ fn a_clone_with_fewer_writes_passes_the_group_on_and_is_rebuilt() -> Result<()> 
         r#"runuser -u postgres -- psql -c "CREATE TABLE own AS SELECT generate_series(1, $(hostname | tr -d lb)000)""#,
     )
 }
+
+#[test]
+fn an_operator_chooses_between_two_mariadb_servers_with_data() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let commands = "systemctl start mariadb
+        mariadb -e \"SET sql_log_bin = 0; CREATE TABLE app.origin AS SELECT '$(hostname)' AS name\"
+        systemctl stop mariadb";
+    let variation = Variation { commands, ..Variation::default() };
+    let mut site = DatabaseSite::with_variation(Engine::MariaDb, patient_profile(), &variation)?;
+    let result = choose_the_other_server(&mut site);
+    site.with_logs(result)
+}
+
+fn choose_the_other_server(site: &mut DatabaseSite) -> Result<()> {
+    let asks = |node: usize| {
+        let status = site.run(node, "sleep 0.2; baton status --json || true")?;
+        Ok(status.contains(&format!("to keep that of lb{}, run", node + 1)))
+    };
+    let first = wait::until_some(TIMEOUT, "a node to ask", || Ok((0..2).find(|node| matches!(asks(*node), Ok(true)))))?;
+    let (rejected, chosen) = (format!("lb{}", first + 1), format!("lb{}", 2 - first));
+    site.baton(&["ban", GROUP, &rejected, "--no-wait"])?;
+    wait::until(TIMEOUT, "the other node to ask", || asks(1 - first))?;
+    site.baton(&["group", "accept-loss", GROUP, &chosen, "--yes"])?;
+    site.baton(&["unban", GROUP, &rejected])?;
+    ensure!(site.wait_for_redundancy()? == 1 - first);
+    ensure!(site.sql(first, "SELECT name FROM app.origin")? == chosen);
+    ensure!(site.take_diverged(first)?.lines().count() == 1);
+    Ok(())
+}
