@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
+    io::ErrorKind,
     ops::Deref,
     path::PathBuf,
     sync::{
@@ -13,7 +14,7 @@ use std::{
 };
 
 use baton_host::process::{Identity, Process};
-use baton_replication::{Instance, Observation};
+use baton_replication::{Durability, Instance, Observation};
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
 use tokio::{sync::watch, time::timeout};
@@ -31,6 +32,8 @@ use crate::{ResourceInfo, command_runner::CommandRunner, common::save_state, ocf
 
 /// The file that names the last process that caught up with a primary or was promoted.
 const SYNCHRONIZED: &str = "synchronized";
+/// The file that names the process that serves as the primary, with its durability. It is deleted before a demotion.
+const SERVING: &str = "serving";
 /// The file that holds [`Instance::superseded`].
 const SUPERSEDED: &str = "superseded";
 /// How long a killed server may take to exit.
@@ -170,6 +173,29 @@ impl Server {
     pub(crate) fn mark_synchronized(&self, process: &Process) -> Outcome {
         let identity = process.identity().map_err(|error| format!("cannot identify the server's process: {error}"))?;
         self.save(SYNCHRONIZED, &identity)
+    }
+
+    /// Lets the next agent adopt this primary even if it cannot log in.
+    pub(crate) async fn mark_serving(&self, durability: Durability) -> Outcome {
+        let identity = self.process().await.and_then(|process| process.identity().ok());
+        self.save(SERVING, &(identity.ok_or("the server is not running")?, durability))
+    }
+
+    pub(crate) fn unmark_serving(&self) -> Outcome {
+        let file = self.info.file(SERVING);
+        match fs::remove_file(&file) {
+            Err(error) if error.kind() != ErrorKind::NotFound => {
+                Err(format!("cannot delete {}: {error}", file.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Describes the running process without a query, if an agent has promoted it and none has begun to demote it.
+    pub(crate) async fn marked_as_serving(&self) -> Option<Instance> {
+        let (identity, durability) = self.load::<(Identity, Durability)>(SERVING)?;
+        let is_running = self.process().await?.identity().is_ok_and(|running| running == identity);
+        is_running.then(|| Instance { is_primary: true, durability, ..Instance::default() })
     }
 
     pub(crate) fn mark_superseded(&self, branches: &BTreeSet<String>) -> Outcome {

@@ -115,3 +115,17 @@ fn a_changed_password_reaches_a_mariadb_replica_without_any_host_name() -> Resul
         Ok(())
     })
 }
+
+#[test]
+fn an_agent_that_restarts_beside_a_full_redis_leaves_it_alone() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        let before = server_pid(site, primary)?;
+        // No connection that ends can be replaced.
+        site.sql(primary, "CONFIG SET maxclients 1")?;
+        site.run(primary, "baton restart")?;
+        wait_for_status(site, 1 - primary, "refuses new connections")?;
+        let status = site.run(primary, "baton status || true")?;
+        ensure!(status.contains("serving") && server_pid(site, primary)? == before, "{status}");
+        site.inject(Fault::Crash, primary)
+    })
+}

@@ -169,9 +169,9 @@ fn choose_the_other_server(site: &mut DatabaseSite) -> Result<()> {
     };
     let first = wait::until_some(TIMEOUT, "a node to ask", || Ok((0..2).find(|node| matches!(asks(*node), Ok(true)))))?;
     let (rejected, chosen) = (format!("lb{}", first + 1), format!("lb{}", 2 - first));
-    site.baton(&["ban", GROUP, &rejected, "--no-wait"])?;
+    site.baton(&["ban", GROUP, &rejected])?;
     wait::until(TIMEOUT, "the other node to ask", || asks(1 - first))?;
-    site.baton(&["group", "accept-loss", GROUP, &chosen, "--yes"])?;
+    site.baton(&["group", "accept-loss", GROUP, &chosen])?;
     site.baton(&["unban", GROUP, &rejected])?;
     ensure!(site.wait_for_redundancy()? == 1 - first);
     ensure!(site.sql(first, "SELECT name FROM app.origin")? == chosen);

@@ -80,11 +80,24 @@ impl Managed {
             };
             // A server that recovers or loads its data must not be interrupted. A standby asks again later.
             let is_patient = operation == Operation::Start || has_started;
-            match within(ocf.common.timeouts.monitor, observe).await {
+            let mut found = within(ocf.common.timeouts.monitor, observe).await;
+            if found.is_err()
+                && operation == Operation::Start
+                && let Some(own) = self.undisturbed_primary().await
+            {
+                found = Ok(own);
+            }
+            match found {
                 Err(_) if is_patient && Instant::now() + RETRY_INTERVAL < until => sleep(RETRY_INTERVAL).await,
                 found => return found.map_err(|cause| ocf.database_error(operation, cause)),
             }
         }
+    }
+
+    /// Returns the primary that the previous agent has left serving. Its sessions ended with that agent, and a
+    /// full server admits no new one. The monitor finds out whether it has failed.
+    async fn undisturbed_primary(&self) -> Option<Instance> {
+        self.server.marked_as_serving().await.filter(|own| self.replicas.is_serving(own))
     }
 
     async fn launch(&self, ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<(), ResourceError> {
@@ -166,7 +179,14 @@ impl Managed {
     pub async fn promote(&self, ocf: &mut Ocf, until: Instant) -> Result<(), ResourceError> {
         let promote = Operation::Promote;
         let Self { replicas, server } = self;
-        let own = server.observe().await.map_err(|cause| ocf.database_error(promote, cause))?;
+        let own = match server.observe().await {
+            Ok(own) => own,
+            Err(cause) => {
+                let own = self.undisturbed_primary().await.ok_or_else(|| ocf.database_error(promote, cause))?;
+                (ocf.durability, ocf.is_replica) = (own.durability, false);
+                return Ok(());
+            }
+        };
         // A primary that the previous agent has left running keeps its replicas.
         let is_adopted = own.is_primary && ocf.handed_to.is_none() && replicas.is_serving(&own);
         ocf.durability = own.durability;
@@ -180,7 +200,10 @@ impl Managed {
                 server.set_waiting(false).await?;
             }
             server.promote().await?;
-            if server.query().await?.is_primary { Ok(()) } else { Err(roles::PASSIVE.to_owned()) }
+            if !server.query().await?.is_primary {
+                return Err(roles::PASSIVE.to_owned());
+            }
+            server.mark_serving(own.durability).await
         };
         finish.await.map_err(|cause| ocf.database_error(promote, cause))
     }
@@ -189,6 +212,7 @@ impl Managed {
         let handed_to = ocf.handed_to.take();
         let Self { replicas, server } = self;
         ocf.login_warning = None;
+        server.unmark_serving().map_err(|cause| ocf.database_error(Operation::Demote, cause))?;
         if server.process().await.is_none() || server.has_shut_down().await {
             return Ok(());
         }
@@ -220,11 +244,12 @@ impl Managed {
         Ok(())
     }
 
-    /// Finds a primary that a previous agent has left. A server that does not respond is left to
+    /// Finds a primary that a previous agent has left. Any other server that does not respond is left to
     /// [`Self::replicate`].
     pub async fn probe(&self) -> Health {
         match within(STEP_DOWN_TIMEOUT, self.server.observe()).await {
             Ok(own) if own.is_primary => Health::Running,
+            Err(_) if self.server.marked_as_serving().await.is_some() => Health::Running,
             _ => Health::Stopped,
         }
     }
@@ -283,6 +308,7 @@ impl Switchover for Ocf {
         self.tracker = None;
         self.handed_to = Some(to);
         Work::pending(async move {
+            server.unmark_serving().map_err(|cause| self.database_error(Operation::Export, cause))?;
             let Err(cause) = replicas.hand_over(&server, self.epoch, to).await else { return Ok(()) };
             // A server that hangs in its shutdown could not serve again when the move is undone.
             if within(STEP_DOWN_TIMEOUT / 2, server.query()).await.is_err() {
