@@ -113,6 +113,24 @@ fn a_rewind_that_fails_is_followed_by_a_full_copy() -> Result<()> {
     })
 }
 
+#[test]
+fn a_file_that_the_settings_name_survives_a_copy_and_a_rewind() -> Result<()> {
+    const FILE: &str = "/var/lib/postgresql/15/main/keys/$(hostname)";
+    let commands = format!(
+        "install -d -o postgres $(dirname {FILE}); install -o postgres /etc/hosts {FILE}
+        echo \"krb_server_keyfile = 'FILE:{FILE}'\" >>/etc/postgresql/15/main/postgresql.conf"
+    );
+    varied(Engine::PostgreSql, &Variation { commands: &commands, ..Variation::default() }, |site, primary| {
+        site.inject(Fault::Partition, primary)?;
+        site.sql(primary, "CHECKPOINT")?;
+        site.inject(Fault::PowerCut, primary)?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.restore(primary)?;
+        audit(site)?;
+        (0..2).try_for_each(|node| site.run(node, &format!("cmp /etc/hosts {FILE}")).map(drop))
+    })
+}
+
 /// Gives both servers the same system identifier and position, as on cloned machines.
 const START_AS_CLONE: &str = "data=$(echo /var/lib/postgresql/*/main); version=$(cat $data/PG_VERSION)
 printf an-image | dd of=$data/global/pg_control conv=notrunc

@@ -3,7 +3,7 @@
 use std::{
     fs,
     os::unix::fs::MetadataExt as _,
-    path::{Path, PathBuf},
+    path::{Component, Path, PathBuf},
 };
 
 use super::{PostgreSql, cluster_state, has_crashed_as_primary};
@@ -14,9 +14,23 @@ use crate::databases::{
 };
 use baton_host::tasks::spawn_blocking;
 
-/// Copies a node's own settings and certificates, which both tools replace with the primary's.
-const COPY_SETTINGS: &str = r#"for file in "$1"/*.conf "$1"/*.crt "$1"/*.key; do
-    [ ! -e "$file" ] || cp -a --remove-destination -- "$file" "$2"; done"#;
+/// Copies a node's own settings and certificates, which both tools replace with the primary's. Further arguments
+/// are paths in the first directory.
+const COPY_SETTINGS: &str = r#"cd "$1"; to=$2; shift 2; for file in *.conf */*.conf *.crt *.key "$@"; do
+    [ ! -e "$file" ] || cp -a --parents --remove-destination -- "$file" "$to"; done"#;
+const RESTORE_SETTINGS: &str = r#"find "$1" -mindepth 1 -maxdepth 1 -exec cp -a --remove-destination -t "$2" -- {} +"#;
+/// The settings that name a file or a directory, which may be in the data directory.
+const FILE_SETTINGS: [&str; 9] = [
+    "hba_file",
+    "ident_file",
+    "krb_server_keyfile",
+    "ssl_ca_file",
+    "ssl_cert_file",
+    "ssl_crl_dir",
+    "ssl_crl_file",
+    "ssl_dh_params_file",
+    "ssl_key_file",
+];
 const COPY_UNARCHIVED: &str = r#"cd "$1/pg_wal/archive_status"; for mark in *.ready; do file="../${mark%.ready}"
     [ ! -e "$file" ] || install -D -m 600 -t "$2/unarchived_wal" "$file"; done"#;
 const CAN_REWIND: &str =
@@ -58,9 +72,11 @@ impl PostgreSql {
         } else if !cluster_state(&control).starts_with("shut down") {
             return Err("the server has crashed as a standby".to_owned());
         }
-        let save = format!(r#"mkdir -p "$2"; {COPY_SETTINGS}; sync -f "$2"; mv -T "$2" "$3"; sync "$3/..""#);
         let saved = self.saved_settings().to_string_lossy().into_owned();
-        Tool::script("root", &save, &[&self.data_dir, &format!("{saved}.new"), &saved]).run().await?;
+        let partial = format!("{saved}.new");
+        Tool::script("root", r#"mkdir -p "$1""#, &[&partial]).run().await?;
+        self.copy_settings("root", &partial).await?;
+        Tool::script("root", r#"sync -f "$1"; mv -T "$1" "$2"; sync "$2/..""#, &[&partial, &saved]).run().await?;
         rewind.args(&["-D", &self.data_dir]).run_exclusively(server).await?;
         self.make_standby(&self.data_dir).await?;
         copies::delete(&self.saved_settings()).await?;
@@ -104,16 +120,39 @@ impl PostgreSql {
         Ok(previous)
     }
 
+    async fn copy_settings(&self, user: &str, to: &str) -> Outcome {
+        if !tools::exists(Path::new(&self.data_dir)).await {
+            return Ok(());
+        }
+        let mut named = Vec::new();
+        for setting in FILE_SETTINGS {
+            // An earlier version lacks some settings, and a damaged directory may have none.
+            let value = self.configured(setting).await.unwrap_or_default();
+            named.extend(path_within(&self.data_dir, &value).map(str::to_owned));
+        }
+        let arguments: Vec<&str> =
+            [&self.data_dir[..], to].into_iter().chain(named.iter().map(String::as_str)).collect();
+        Tool::script(user, COPY_SETTINGS, &arguments).run().await.map(drop)
+    }
+
     /// Gives a copy of the primary's directory the settings of this node.
     async fn make_standby(&self, dir: &str) -> Outcome {
         let saved = self.saved_settings();
         if tools::exists(&saved).await {
-            Tool::script("root", COPY_SETTINGS, &[&saved.to_string_lossy(), dir]).run().await?;
+            Tool::script("root", RESTORE_SETTINGS, &[&saved.to_string_lossy(), dir]).run().await?;
         } else {
-            self.script(COPY_SETTINGS, &[&self.data_dir, dir]).await?;
+            self.copy_settings(self.spec.database_user(), dir).await?;
         }
         self.script(r#"touch "$1/standby.signal"; sync -f "$1""#, &[dir]).await
     }
+}
+
+/// Returns a setting's path relative to the data directory, unless it is elsewhere.
+fn path_within<'a>(data_dir: &str, value: &'a str) -> Option<&'a str> {
+    let path = Path::new(value.strip_prefix("FILE:").unwrap_or(value));
+    let path = path.strip_prefix(data_dir).unwrap_or(path);
+    let is_inside = path.components().all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+    if is_inside && path.file_name().is_some() { path.to_str() } else { None }
 }
 
 fn has_external_parts(dir: &Path) -> bool {
@@ -123,5 +162,26 @@ fn has_external_parts(dir: &Path) -> bool {
     match (fs::metadata(dir), fs::symlink_metadata(dir.join("pg_wal"))) {
         (Ok(data), Ok(wal)) => wal.is_symlink() || wal.dev() != data.dev(),
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_paths_below_the_data_directory_are_copied() {
+        for (value, expected) in [
+            ("a.pem", Some("a.pem")),
+            ("/data/tls/a.pem", Some("tls/a.pem")),
+            ("FILE:/data/keytab", Some("keytab")),
+            ("/etc/ssl/a.pem", None),
+            ("../a.pem", None),
+            ("/data", None),
+            (".", None),
+            ("", None),
+        ] {
+            assert_eq!(path_within("/data", value), expected, "{value}");
+        }
     }
 }
