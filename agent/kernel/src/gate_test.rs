@@ -65,8 +65,8 @@ impl GateTest {
         Self { kernel, macs: BTreeMap::new(), frames: None, nftables: None, lacks_nftables: false }
     }
 
-    /// Restores the gate in nftables if it is in use and damaged, and removes copies of it. After an error, it may
-    /// not work, or a copy may block the VIPs.
+    /// Restores the gate in nftables if it is in use and damaged, and removes copies of it. After an error, it does
+    /// not work.
     pub fn repair_nftables(&mut self) -> Result<(), KernelError> {
         if self.nftables.is_none() && self.kernel.nftables.is_installed() {
             self.nftables = Some(NftablesTest::open()?);

@@ -174,8 +174,10 @@ impl NftablesGate {
         self.restrict(|installed, commander| {
             self.copy_roles(installed, commander);
             installed.is_uncertain |= commander.revoke_after(&installed.ruleset, self.tables.lease_end()).is_err();
-            if !installed.is_uncertain {
-                self.tables.control().slice_ns.store(slices::length(installed.ruleset.lease));
+            if !installed.is_uncertain
+                && let Ok(renewer) = self.tables.renewer()
+            {
+                renewer.resume(self.tables.control(), installed.ruleset.lease);
             }
         })
     }
@@ -258,8 +260,7 @@ impl NftablesGate {
         let socket = writer.await_turn()?;
         let _writing = lock(&self.writing);
         let ruleset = Ruleset { macs, token: (challenge() >> 32) as u32, ..Ruleset::of(control) };
-        let length = slices::length(ruleset.lease);
-        if control.slice_ns.load() != length {
+        if control.slice_ns.load() != slices::length(ruleset.lease) {
             // The new rules would take a short slice for a long one.
             control.slice_ns.store(0);
             self.tables.wait_for_renewals(ruleset.lease);
@@ -281,8 +282,7 @@ impl NftablesGate {
             lock(&self.state).installed.iter_mut().for_each(|installed| installed.is_uncertain = true);
             return Err(error.into());
         }
-        renewer.on_written(installed.ruleset.lease);
-        control.slice_ns.store(length);
+        renewer.resume(control, installed.ruleset.lease);
         let ruleset = installed.ruleset.clone();
         {
             let mut state = lock(&self.state);

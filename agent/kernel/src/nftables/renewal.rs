@@ -31,10 +31,11 @@ impl Renewer {
         Ok(Self { sender, renewed_until: AtomicU64::new(0), longest: AtomicU64::new(Nanos::MAX) })
     }
 
-    /// Records that the rules have been written for this lease.
-    pub(super) fn on_written(&self, lease: Nanos) {
+    /// Starts over, with rules that were written for this lease, and whose set may lack the earlier slices.
+    pub(super) fn resume(&self, control: &Control, lease: Nanos) {
         self.longest.store(lease, Relaxed);
         self.renewed_until.store(0, Relaxed);
+        control.slice_ns.store(slices::length(lease));
     }
 
     /// Extends the lease in nftables to the one in `control`, without blocking or allocating.

@@ -7,7 +7,7 @@ use std::{
     num::NonZeroU32,
 };
 
-use baton_host::clock;
+use baton_host::{clock, repeats::LogThrottle};
 use baton_netlink::{NetlinkError, nftables::Nftables};
 use baton_types::ids::{MILLISECOND, Nanos};
 use socket2::{Domain, Socket, Type};
@@ -32,6 +32,7 @@ pub(crate) struct NftablesTest {
     verified: Option<u32>,
     /// The generation that was last searched for copies of a gate.
     searched: Option<u32>,
+    throttle: LogThrottle,
     macs_due: Nanos,
 }
 
@@ -39,16 +40,26 @@ impl NftablesTest {
     pub fn open() -> Result<Self, KernelError> {
         let mut socket = Nftables::open()?;
         socket.generation()?;
-        Ok(Self { socket, verified: None, searched: None, macs_due: 0 })
+        Ok(Self { socket, verified: None, searched: None, throttle: LogThrottle::new(), macs_due: 0 })
     }
 
-    /// Writes the gate again if it is damaged, and removes copies. After an error, it may not work.
+    /// Writes the gate again if it is damaged, and removes copies. After an error, it does not work.
     pub fn repair(&mut self, gate: &NftablesGate) -> Result<(), KernelError> {
-        let generation = self.socket.generation()?;
-        self.repair_own(gate, generation)?;
-        if self.searched != Some(generation) {
-            gate.remove_copies(&mut self.socket)?;
-            self.searched = Some(generation);
+        let generation = self.socket.generation();
+        if gate.is_installed() {
+            self.repair_own(gate, generation.clone()?)?;
+        }
+        // A failed search is no evidence against the gate, and must not cost the node its groups.
+        if let Ok(generation) = generation
+            && self.searched != Some(generation)
+        {
+            match gate.remove_copies(&mut self.socket) {
+                Ok(()) => self.searched = Some(generation),
+                Err(error) if self.throttle.is_due(clock::now(), error.to_string()) => {
+                    warn!(%error, "cannot remove unused gates from nftables; check `nft list tables`");
+                }
+                Err(_) => {}
+            }
         }
         Ok(())
     }

@@ -262,6 +262,8 @@ fn roles_and_electorates_change_without_a_transaction() {
     node.serve_for(LEASE);
     node.set_electorate(0b11_0010, LEASE);
     assert_eq!((node.passing(), node.answers_arp()), (0, false));
+    node.serve_for(LEASE);
+    wait_until("the new electorate's lease counts", || node.passing() == 4);
     assert_eq!(generation(), first);
 }
 
