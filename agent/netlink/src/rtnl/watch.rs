@@ -251,7 +251,8 @@ mod tests {
             // Simulate an overrun that lost loopback, with a socket that cannot list links.
             watch.state.links.remove(&1).unwrap();
             watch.out_of_sync = true;
-            watch.requests = RequestSocket::new(NetlinkSocket::open(NETLINK_SOCK_DIAG).unwrap());
+            let socket = RequestSocket::new(NetlinkSocket::open(NETLINK_SOCK_DIAG).unwrap());
+            watch.listing = Some(spawn_blocking(move || list(socket)));
             assert!(watch.next().await.is_err());
             let mut events = Vec::new();
             while events.last() != Some(&Event::Resynced) {
