@@ -40,6 +40,14 @@ pub(super) struct Trials {
 struct Service {
     by: Option<usize>,
     at: Instant,
+    /// Whether [`World::is_moved_by_placement`] has been true since.
+    is_misplaced: bool,
+}
+
+impl Service {
+    const fn new(by: Option<usize>, at: Instant) -> Self {
+        Self { by, at, is_misplaced: false }
+    }
 }
 
 impl Trials {
@@ -61,8 +69,7 @@ impl World {
         if self.client_network.trials.left == 0 {
             return false;
         }
-        let served =
-            (0..self.groups.len()).map(|slot| Service { by: self.client_server(slot), at: self.now }).collect();
+        let served = (0..self.groups.len()).map(|slot| Service::new(self.client_server(slot), self.now)).collect();
         let trials = &mut self.client_network.trials;
         trials.left -= 1;
         trials.began = self.now;
@@ -82,23 +89,27 @@ impl World {
     pub fn check_client(&mut self) {
         let mut is_waiting = false;
         for slot in 0..self.groups.len() {
+            if self.client_server(slot).is_none() && self.is_moved_by_placement(slot) {
+                // This also excuses the way back, until the client is served again.
+                self.client_network.trials.last_served[slot].is_misplaced = true;
+            }
             let last = self.client_network.trials.last_served[slot];
             if let Some(server) = self.client_server(slot) {
                 if last.by.is_some_and(|before| self.machines[before].is_silent) {
                     self.checker.statistics.silent_owners_left += 1;
                 }
-                self.client_network.trials.last_served[slot] = Service { by: Some(server), at: self.now };
+                self.client_network.trials.last_served[slot] = Service::new(Some(server), self.now);
             } else if self.checker.newest().is_some_and(|state| state.must_stop(&self.group_ids[slot])) {
                 // A command from the time of the faults may still be committed.
-                self.client_network.trials.last_served[slot] = Service { by: None, at: self.now };
-            } else if last.by.is_some_and(|before| self.client_reaches(before)) && !self.is_moved_by_placement(slot) {
+                self.client_network.trials.last_served[slot] = Service::new(None, self.now);
+            } else if last.by.is_some_and(|before| self.client_reaches(before)) && !last.is_misplaced {
                 is_waiting = true;
                 self.limit_outage(slot, SWITCHOVER_MAX, "the client still reaches the node that served it");
             } else if self.could_be_served(slot) {
                 is_waiting = true;
                 self.limit_outage(slot, self.failover_bound(slot), "a node could serve it");
             } else {
-                self.client_network.trials.last_served[slot] = Service { by: None, at: self.now };
+                self.client_network.trials.last_served[slot] = Service::new(None, self.now);
             }
         }
         let trials = &self.client_network.trials;

@@ -45,6 +45,7 @@ impl World {
             let verdict = agent.process.observer.watch.verdict(&self.group_ids[slot]);
             let experience = self.services.clients[slot].present();
             let is_wrong = match experience {
+                Experience::Served if verdict == Service::Unreachable => !self.is_owner_restarting(agent, slot),
                 Experience::Served => verdict.is_outage(),
                 Experience::Down | Experience::Off => verdict == Service::Serving,
                 Experience::Disturbed => false,
@@ -62,6 +63,15 @@ impl World {
                 self.record_untruth(agent, slot, &what);
             }
         }
+    }
+
+    /// Whether the group's owner is another member, which cannot withdraw its last finding before its agent has started.
+    fn is_owner_restarting(&self, agent: &Agent, slot: usize) -> bool {
+        let core = agent.node.core();
+        let owner = core.state().groups.get(&self.group_ids[slot]).and_then(|group| group.owner);
+        owner.filter(|owner| *owner != core.settings().me).is_some_and(|owner| {
+            self.machines[Self::position(owner)].agent.as_ref().is_none_or(|agent| !agent.node.core().is_started())
+        })
     }
 
     /// Whether a member knows the group's owner, and the network is holding up no report for it.
