@@ -103,7 +103,7 @@ pub struct Instance {
     pub durability: Durability,
     /// Whether the server has data, if its position cannot show that.
     pub has_user_data: bool,
-    /// Whether it has tables or keys, and not only empty schemas. A server that has replicated need not say.
+    /// Whether it has rows or keys, and not only empty tables. Only a server that has yet to replicate says so.
     pub has_contents: bool,
     /// Whether a replica receives writes without acknowledging them.
     pub is_not_acknowledging: bool,

@@ -13,7 +13,9 @@ use baton_serving::node::Snapshot;
 pub(super) fn outdated<'a>(snapshot: &'a Snapshot, id: &'a GroupId) -> impl Iterator<Item = VoterId> + 'a {
     let state = snapshot.core.state();
     let nodes = snapshot.config().shared.groups.get(id).into_iter().flat_map(|group| &group.nodes);
-    nodes.copied().filter(move |node| state.outdated(id, *node) || state.is_unproven(id, *node))
+    // No replica can be in sync before the first promotion, and the resource says why that waits.
+    let has_had_primary = !state.awaits_first_primary(id);
+    nodes.copied().filter(move |node| state.outdated(id, *node) || (has_had_primary && state.is_unproven(id, *node)))
 }
 
 /// Returns the names of a group's resources that have a replica set.

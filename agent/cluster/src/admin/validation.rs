@@ -133,7 +133,8 @@ fn validate_accept(ctx: &Context<'_>, group: &GroupId, node: VoterId) -> Result<
     if ctx.state.is_unproven(group, node) {
         return Ok(());
     }
-    if !ctx.state.outdated(group, node) {
+    // Before the first promotion, no node is outdated, and an operator may have to choose between them.
+    if !ctx.state.outdated(group, node) && !ctx.state.awaits_first_primary(group) {
         return Err(RequestRefused::NotOutdated(group.clone(), node));
     }
     if let Some(owner) = ctx.state.groups.get(group).and_then(|g| g.owner) {

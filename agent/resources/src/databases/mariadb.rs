@@ -32,8 +32,13 @@ const STATUS: &str = "SHOW SLAVE STATUS; SELECT @@read_only AS is_read_only, @@s
     SELECT MAX(IF(variable_name = 'RPL_SEMI_SYNC_MASTER_STATUS', variable_value, '')) AS waits, \
     MAX(IF(variable_name = 'RPL_SEMI_SYNC_SLAVE_STATUS', variable_value, '')) AS acknowledges \
     FROM information_schema.global_status WHERE variable_name LIKE 'RPL_SEMI_SYNC_%_STATUS'";
-const USER_TABLES: &str = "SELECT COUNT(*) AS user_tables FROM information_schema.tables \
-    WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')";
+/// Whether any table has a row. The statistics are only estimates, and over 100 tables are assumed to have one.
+const HAS_ROWS: &str = "SELECT CONCAT('SELECT ', IF(COUNT(*) > 100, '1', IFNULL(GROUP_CONCAT( \
+    'EXISTS (SELECT 1 FROM `', REPLACE(table_schema, '`', '``'), '`.`', REPLACE(table_name, '`', '``'), '`)' \
+    SEPARATOR ' OR '), '0')), ' AS has_rows') INTO @baton FROM (SELECT table_schema, table_name \
+    FROM information_schema.tables WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') \
+    AND table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema') LIMIT 101) AS t; \
+    EXECUTE IMMEDIATE @baton";
 /// ER_MASTER_FATAL_ERROR_READING_BINLOG: the primary's log does not have the replica's position.
 const POSITION_NOT_FOUND: &str = "1236";
 /// The file in which the server keeps its connection to the primary.
@@ -188,12 +193,8 @@ impl Database for MariaDb {
         let lists = ["logged", "replicated", "Gtid_IO_Pos"].map(|name| status.text(name));
         let history = gtids(&lists[..2]);
         let tips = newest(&history);
-        let is_primary = matches!(status.text("is_read_only"), "0" | "OFF");
-        // Listing the tables can be slow, and matters only before the first promotion.
-        let is_new = !is_primary && status.text("replicated").is_empty();
         Ok(Instance {
-            is_primary,
-            has_contents: is_new && Fields::parse(&self.sql(USER_TABLES).await?).number("user_tables")? > 0,
+            is_primary: matches!(status.text("is_read_only"), "0" | "OFF"),
             is_following: status.text("Slave_IO_Running") == "Yes"
                 && status.text("Slave_SQL_Running") == "Yes"
                 && status.text("Using_Gtid") != "No",
@@ -212,6 +213,10 @@ impl Database for MariaDb {
             is_not_acknowledging: status.text("acknowledges") == "OFF",
             ..Instance::default()
         })
+    }
+
+    async fn has_contents(&self) -> Outcome<bool> {
+        Ok(Fields::parse(&self.sql(HAS_ROWS).await?).number("has_rows")? > 0)
     }
 
     async fn check_login(&self) -> Result<(), QueryError> {

@@ -60,6 +60,9 @@ pub trait Database: fmt::Debug + Send + Sync {
 
     async fn query(&self) -> Outcome<Instance>;
 
+    /// See [`Instance::has_contents`]. Only a server that has served nobody since its start is asked.
+    async fn has_contents(&self) -> Outcome<bool>;
+
     /// Opens a new connection. An established one would not show that the server accepts no others.
     async fn check_login(&self) -> Result<(), QueryError>;
 

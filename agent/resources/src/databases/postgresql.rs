@@ -37,8 +37,10 @@ const STATUS: &str = "SELECT pg_is_in_recovery() AS is_standby, system_identifie
     CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_flush_lsn() END AS applied,
     pg_last_wal_receive_lsn() AS received, (SELECT status FROM pg_stat_wal_receiver),
     current_setting('synchronous_standby_names') <> '' AS waits, current_setting('synchronous_commit') AS commits,
-    EXISTS (SELECT FROM pg_database WHERE oid >= 16384) OR EXISTS (SELECT FROM pg_class WHERE oid >= 16384)
-    AS has_contents, current_setting('fsync') AS fsync FROM pg_control_system(), pg_control_init()";
+    current_setting('fsync') AS fsync FROM pg_control_system(), pg_control_init()";
+/// Whether a user has created a database, or has filled a table of this one. This locks no table.
+const HAS_CONTENTS: &str = "SELECT EXISTS (SELECT FROM pg_database WHERE oid >= 16384) OR EXISTS (SELECT FROM pg_class
+    WHERE oid >= 16384 AND relkind = 'r' AND (pg_stat_file(pg_relation_filepath(oid), true)).size > 0) AS has_contents";
 /// The server notifies no other process of a promotion, a reload or its shutdown checkpoint.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -192,7 +194,6 @@ impl Database for PostgreSql {
             received: if is_primary { applied } else { lsn(status.text("received")).unwrap_or(0).max(applied) },
             mode: if is_synchronous { Mode::Synchronous } else { Mode::Asynchronous },
             waits_for_replica: waits,
-            has_contents: status.text("has_contents") == "t",
             durability: match (status.text("fsync"), status.text("commits")) {
                 ("off", _) => Durability::None,
                 (_, "remote_write") => Durability::AsPrimary,
@@ -200,6 +201,10 @@ impl Database for PostgreSql {
             },
             ..self.describe(status.text("system_identifier"), status.number("bytes_per_wal_segment")?, applied).await?
         })
+    }
+
+    async fn has_contents(&self) -> Outcome<bool> {
+        Ok(self.sql(HAS_CONTENTS).await?.text("has_contents") == "t")
     }
 
     async fn check_login(&self) -> Result<(), QueryError> {

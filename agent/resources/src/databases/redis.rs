@@ -157,7 +157,6 @@ fn parse(output: &str) -> Outcome<Instance> {
         history: parent.into_iter().chain([branch]).collect(),
         tips: if has_keys { [tip].into() } else { BTreeMap::new() },
         mode: Mode::Asynchronous,
-        has_contents: has_keys,
         ..Instance::default()
     })
 }
@@ -177,6 +176,10 @@ impl Database for Redis {
 
     async fn query(&self) -> Outcome<Instance> {
         parse(&self.call("INFO").await?)
+    }
+
+    async fn has_contents(&self) -> Outcome<bool> {
+        Ok(!self.query().await?.tips.is_empty())
     }
 
     async fn check_login(&self) -> Result<(), QueryError> {

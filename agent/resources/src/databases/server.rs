@@ -137,6 +137,10 @@ impl Server {
         let mut instance = self.query().await?;
         let known = self.load::<Identity>(SYNCHRONIZED);
         instance.has_restarted = known.is_none() || known != process.identity().ok();
+        if instance.has_restarted && !instance.is_primary && !instance.is_following {
+            // Data that cannot be read may still be the right one.
+            instance.has_contents = self.has_contents().await.unwrap_or(true);
+        }
         instance.superseded = self.load(SUPERSEDED).unwrap_or_default();
         let audit = self.shared.audit.borrow();
         instance.settings.clone_from(&audit.settings);

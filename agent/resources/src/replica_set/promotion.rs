@@ -133,8 +133,8 @@ impl Replicas {
         let (ResourceInfo { group, node, .. }, other) = (&self.info, self.name_of(other));
         Step::Wait(format!(
             "{node} and {other} both have data from before the replication, and Baton cannot tell which is right; \
-             to keep that of {node}, run `baton group accept-loss {group} {node}`, and to keep that of {other}, \
-             begin with `baton ban {group} {node}`"
+             to keep that of {node}, run `baton group accept-loss {group} {node}`; to keep that of {other}, run \
+             `baton group stop {group}`, the same command for {other}, and `baton group start {group}`"
         ))
     }
 

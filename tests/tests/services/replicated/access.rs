@@ -126,6 +126,8 @@ fn an_agent_that_restarts_beside_a_full_redis_leaves_it_alone() -> Result<()> {
         wait_for_status(site, 1 - primary, "refuses new connections")?;
         let status = site.run(primary, "baton status || true")?;
         ensure!(status.contains("serving") && server_pid(site, primary)? == before, "{status}");
-        site.inject(Fault::Crash, primary)
+        site.inject(Fault::Crash, primary)?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        site.baton(&["group", "cleanup", GROUP]).map(drop)
     })
 }

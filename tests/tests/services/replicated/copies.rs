@@ -181,16 +181,17 @@ fn an_operator_chooses_between_two_mariadb_servers_with_data() -> Result<()> {
 }
 
 fn choose_the_other_server(site: &mut DatabaseSite) -> Result<()> {
-    let asks = |node: usize| {
-        let status = site.run(node, "sleep 0.2; baton status --json || true")?;
-        Ok(status.contains(&format!("to keep that of lb{}, run", node + 1)))
+    let asks = |node: &usize| {
+        let status = site.run(*node, "sleep 0.2; baton status --json || true");
+        status.is_ok_and(|status| {
+            status.contains(&format!("to keep that of lb{}, run `baton group accept-loss", node + 1))
+        })
     };
-    let first = wait::until_some(TIMEOUT, "a node to ask", || Ok((0..2).find(|node| matches!(asks(*node), Ok(true)))))?;
-    let (rejected, chosen) = (format!("lb{}", first + 1), format!("lb{}", 2 - first));
-    site.baton(&["ban", GROUP, &rejected])?;
-    wait::until(TIMEOUT, "the other node to ask", || asks(1 - first))?;
+    let first = wait::until_some(TIMEOUT, "a node to ask", || Ok((0..2).find(asks)))?;
+    let chosen = format!("lb{}", 2 - first);
+    site.baton(&["group", "stop", GROUP])?;
     site.baton(&["group", "accept-loss", GROUP, &chosen])?;
-    site.baton(&["unban", GROUP, &rejected])?;
+    site.baton(&["group", "start", GROUP])?;
     ensure!(site.wait_for_redundancy()? == 1 - first);
     ensure!(site.sql(first, "SELECT name FROM app.origin")? == chosen);
     ensure!(site.take_diverged(first)?.lines().count() == 1);
