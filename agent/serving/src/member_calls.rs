@@ -19,6 +19,7 @@ use crate::{
     peer_calls::{CallError, PeerCalls},
     peer_message::PeerMessage,
 };
+use baton_backplane::channel::Channel;
 use baton_cluster::ids::VoterId;
 use baton_host::{tasks, workers};
 use baton_rollout::protocol::{MemberReply, MemberRequest};
@@ -56,11 +57,12 @@ pub trait Requests: Send + Sync {
 pub struct MemberCalls {
     calls: PeerCalls<Answer>,
     requests: OnceLock<Weak<dyn Requests>>,
+    pub(crate) channel: OnceLock<Weak<Channel>>,
 }
 
 impl Default for MemberCalls {
     fn default() -> Self {
-        Self { calls: PeerCalls::new(PENDING_MAX), requests: OnceLock::new() }
+        Self { calls: PeerCalls::new(PENDING_MAX), requests: OnceLock::new(), channel: OnceLock::new() }
     }
 }
 
@@ -72,16 +74,16 @@ impl MemberCalls {
     }
 
     pub async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
-        // Every request can be repeated, so one that a restart in place has swallowed is sent again.
+        // Every request can be repeated, so one that a restart in place or a lost connection has swallowed is sent again.
         for _ in 0..ATTEMPTS {
             if let Some(reply) = self.attempt(node, peer, request.clone()).await? {
                 return Ok(reply);
             }
         }
-        Err(anyhow!("its agent keeps restarting; see its agent log"))
+        Err(anyhow!("its agent keeps restarting, or the connection to it keeps failing; see its agent log"))
     }
 
-    /// Returns `None` if the other agent has restarted.
+    /// Returns `None` if the other agent has restarted, or the connection was replaced.
     async fn attempt(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<Option<MemberReply>> {
         let before = wait_for_connection(node, peer).await?;
         ensure!(before.supports(peer, request.protocol()), "it runs an older version of Baton; upgrade it first");
@@ -90,6 +92,7 @@ impl MemberCalls {
             MemberRequest::Validate { .. } => SLOW_TIMEOUT + baton_config::Haproxy::RELOAD_TIMEOUT,
             _ => SLOW_TIMEOUT,
         };
+        let reconnections = self.reconnections(peer);
         let send = |number| node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
         let mut call = pin!(self.calls.call(peer, time_limit, send));
         loop {
@@ -102,11 +105,16 @@ impl MemberCalls {
                 }
             }
             let now = in_time(node.snapshot()).await?;
-            if now.peer(peer).incarnation != before.peer(peer).incarnation {
+            if now.peer(peer).incarnation != before.peer(peer).incarnation || self.reconnections(peer) != reconnections
+            {
                 return Ok(None);
             }
             ensure!(now.receives_heartbeats(peer), "its agent has stopped; try again");
         }
+    }
+
+    fn reconnections(&self, peer: VoterId) -> u64 {
+        self.channel.get().and_then(Weak::upgrade).map_or(0, |channel| channel.reconnections(peer))
     }
 }
 

@@ -226,6 +226,11 @@ impl Channel {
         self.inner.peers.get(&peer).map_or(0, |peer| peer.hung_up_at.load(Relaxed))
     }
 
+    /// Returns a number that changes after one-way messages to or from a peer may have been lost.
+    pub fn reconnections(&self, peer: VoterId) -> u64 {
+        self.inner.peers.get(&peer).map_or(0, |peer| peer.reconnections.load(Relaxed))
+    }
+
     /// Returns the newest known incarnation of a peer, or 0 if none is known.
     pub fn incarnation(&self, peer: VoterId) -> Incarnation {
         self.inner.peers.get(&peer).map_or(0, |peer| peer.incarnation())

@@ -34,6 +34,8 @@ pub(super) struct Peer {
     pub connect_failures: ConnectFailures,
     /// When the peer last closed or reset a connection, or 0.
     pub hung_up_at: AtomicU64,
+    /// How often a connection was added while no other link had one.
+    pub reconnections: AtomicU64,
     /// Notified when heartbeats resume, one per link.
     link_up: Vec<Notify>,
     state: Mutex<PeerState>,
@@ -75,6 +77,7 @@ impl Peer {
             superseding_incarnation: AtomicU64::new(0),
             connect_failures: ConnectFailures::default(),
             hung_up_at: AtomicU64::new(0),
+            reconnections: AtomicU64::new(0),
             link_up,
             state: Mutex::new(PeerState {
                 incarnation: 0,
@@ -133,6 +136,9 @@ impl Peer {
         self.advance_incarnation(&mut state, incarnation);
         if let Some(old) = state.links[index].replace(Arc::clone(link)) {
             old.close();
+        }
+        if state.links.iter().flatten().count() == 1 {
+            self.reconnections.fetch_add(1, Relaxed);
         }
         for (id, call) in &state.pending {
             if let Some(again) = message::encode(MessageKind::Retry, call.method, *id, &call.body) {
