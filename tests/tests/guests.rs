@@ -9,7 +9,7 @@ use anyhow::Result;
 use baton_lab::{
     lock::Exclusive,
     trial::Fault,
-    vm::{devices, failover, kernel::Kernel, nfs, watchdog},
+    vm::{devices, failover, kernel::Kernel, nfs, wall_clock, watchdog},
 };
 
 const GUEST: &str = env!("CARGO_BIN_EXE_baton-guest");
@@ -48,6 +48,12 @@ fn linux_6_1_fails_over_after_power_loss() -> Result<()> {
 #[test]
 fn linux_6_12_fails_over_when_the_owner_is_paused() -> Result<()> {
     survive("6.12", &[Fault::Stop])
+}
+
+#[test]
+fn the_gate_in_nftables_survives_steps_of_the_wall_clock() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    wall_clock::run(&kernel("6.1")?, Path::new(GUEST))
 }
 
 #[test]

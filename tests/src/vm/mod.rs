@@ -37,4 +37,5 @@ pub mod remote_resource;
 pub mod steer;
 pub mod storage;
 pub mod takeovers;
+pub mod wall_clock;
 pub mod watchdog;
