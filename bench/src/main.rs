@@ -33,6 +33,7 @@ mod stats;
 mod takeover;
 mod takeover_report;
 mod timeline;
+mod tunnel;
 mod wrk;
 
 use clap::{Parser, Subcommand};
@@ -58,6 +59,8 @@ enum Benchmark {
     Takeover(takeover::Arguments),
     /// Measure the effect of a switchover under load, compared with keepalived and Pacemaker.
     Move(moves::Arguments),
+    /// Measure the rate of an upload to a draining node, over a direct path and through the tunnel.
+    Tunnel(tunnel::Arguments),
     /// Measure what a good and a bad `baton config apply` cost a client.
     Rollout(rollout::Arguments),
     /// Measure the copying of HAProxy's runtime changes, and a switchover, with large configurations.
@@ -90,6 +93,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Stalls(arguments) => stalls::run(&arguments),
         Benchmark::Takeover(arguments) => takeover::run(&arguments),
         Benchmark::Move(arguments) => moves::run(&arguments),
+        Benchmark::Tunnel(arguments) => tunnel::run(&arguments),
         Benchmark::Evacuate(arguments) => evacuate::run(&arguments),
         Benchmark::Database(arguments) => database::run(&arguments),
         Benchmark::Handoff(arguments) => handoff::run(&arguments),

@@ -34,7 +34,7 @@ impl Section {
 }
 
 /// The longest concurrent runs come first, so that all end at about the same time.
-pub const SECTIONS: [Section; 13] = [
+pub const SECTIONS: [Section; 14] = [
     Section {
         name: "databases",
         exclusive: &[],
@@ -149,6 +149,7 @@ pub const SECTIONS: [Section; 13] = [
         plot: None,
         table: tables::evacuation,
     },
+    Section { name: "tunnel", exclusive: &["tunnel --trials 10"], concurrent: &[], plot: None, table: tables::tunnel },
     Section { name: "idle", exclusive: &["idle --trials 10"], concurrent: &[], plot: None, table: tables::idle },
     Section {
         name: "overhead",

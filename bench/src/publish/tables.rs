@@ -248,6 +248,17 @@ pub fn evacuation(results: &Results) -> String {
     table(0, ["Groups", "VIPs", "Trials", "Time"], rows)
 }
 
+pub fn tunnel(results: &Results) -> String {
+    let rows = [("1 Gbit/s", "1000 Mbit/s"), ("10 Gbit/s", "10000 Mbit/s"), ("No limit", "unlimited")];
+    let rows = rows.map(|(label, link)| {
+        let [direct, tunnel] = ["direct", "tunnel"].map(|path| results.row(&json!({ "path": path, "link": link })));
+        let [direct_rate, tunnel_rate] =
+            [direct, tunnel].map(|row| Figure::new(&row["median"], &row["worst"]).show(0, ""));
+        [label.to_owned(), trials(tunnel), direct_rate, tunnel_rate]
+    });
+    table(1, ["Client's link", "Trials", "Direct, Mbit/s", "Tunnel, Mbit/s"], rows)
+}
+
 pub fn idle(results: &Results) -> String {
     let rows = ["Owner", "Standby", "Arbiter"].map(|role| {
         let row = results.row(&json!({ "role": role.to_lowercase() }));

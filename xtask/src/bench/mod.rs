@@ -21,8 +21,8 @@ pub struct Arguments {
     /// Number of runs per agent with `--against`.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Benchmark to run, followed by its options: all, failover, stalls, recovery, takeover, move, evacuate, pair,
-    /// rollout, database, stack, placement, page, programs, idle or overhead. Add `--help` after the name to list
+    /// Benchmark to run, followed by its options: all, failover, stalls, recovery, takeover, move, tunnel, evacuate,
+    /// pair, rollout, database, stack, placement, page, programs, idle or overhead. Add `--help` after the name to list
     /// the options.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true, required = true)]
     arguments: Vec<String>,

@@ -50,6 +50,8 @@ pub struct Plan {
     pub ends: [Option<(SocketAddr, SocketAddr)>; LINKS_MAX],
     /// The link on which the tunnel sends.
     pub tunnel_link: Option<usize>,
+    /// Whether the peer's version reads frames with offloads from the tunnel.
+    pub takes_offloads: bool,
     pub client_mtu: u32,
     /// An IPv4 and an IPv6 VIP that both nodes may serve.
     pub vips: [Option<IpAddr>; 2],
@@ -83,7 +85,7 @@ impl Forwarder {
             me: config.this.id,
             shared: Arc::clone(&shared),
             sender: ProbeSender::open(config).map_err(io::Error::other)?,
-            tunnel: Tunnel::new(config),
+            tunnel: Tunnel::new(config)?,
             proofs: BTreeMap::new(),
             tables,
             node,

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    io::{Read as _, Write as _},
+    io::{self, Read as _, Write as _},
     net::SocketAddr,
     os::fd::{AsFd, BorrowedFd},
 };
@@ -11,8 +11,8 @@ use std::{
 use tracing::{debug, warn};
 
 use super::Plan;
-use crate::network::signer;
-use baton_backplane::{signature::Signer, tunnel::TunnelSocket};
+use crate::network::signing_keys;
+use baton_backplane::tunnel::{Codec, TunnelSocket};
 use baton_cluster::ids::VoterId;
 use baton_config::Config;
 use baton_ebpf::steering::{mac_bytes, tunnel_mac};
@@ -20,7 +20,6 @@ use baton_host::repeats::Repeats;
 use baton_kernel::interfaces::tunnel_name;
 use baton_netlink::{
     link::Mac,
-    side::Kind,
     tap::{self, FRAME_BYTES_MAX, Tap},
 };
 
@@ -30,25 +29,30 @@ const BURST_MAX: usize = 64;
 pub struct Tunnel {
     name: String,
     mac: Mac,
-    signer: Signer,
+    codec: Codec,
     tap: Option<Tap>,
+    /// Whether the interface has offloads, which all peers must understand.
+    has_offloads: bool,
     failures: Repeats,
     /// By this node's end and the peer's.
     sockets: BTreeMap<(SocketAddr, SocketAddr), TunnelSocket>,
+    buffer: Vec<u8>,
     frame: Vec<u8>,
 }
 
 impl Tunnel {
-    pub fn new(config: &Config) -> Self {
-        Self {
+    pub fn new(config: &Config) -> io::Result<Self> {
+        Ok(Self {
             name: tunnel_name(config.cluster_hash()),
             mac: Mac(mac_bytes(tunnel_mac(config.this.id.0))),
-            signer: signer(config, Kind::Tunnel),
+            codec: Codec::new(&signing_keys(config))?,
             tap: None,
+            has_offloads: false,
             failures: Repeats::default(),
             sockets: BTreeMap::new(),
+            buffer: Vec::new(),
             frame: Vec::new(),
-        }
+        })
     }
 
     pub fn index(&self) -> Option<u32> {
@@ -59,7 +63,8 @@ impl Tunnel {
     pub fn open(&mut self) -> Option<u32> {
         self.tap.take_if(|tap| tap.restore().is_err());
         if self.tap.is_none() {
-            self.frame.resize(FRAME_BYTES_MAX, 0);
+            self.buffer.resize(FRAME_BYTES_MAX, 0);
+            self.has_offloads = false;
             match Tap::create(&self.name, self.mac) {
                 Ok(tap) => self.tap = Some(tap),
                 Err(error) if self.failures.failed() => {
@@ -92,9 +97,10 @@ impl Tunnel {
 
     /// A frame that cannot be passed on is lost, as on any link.
     pub fn carry_frames(&mut self, plans: &BTreeMap<VoterId, Plan>) {
+        self.set_offloads(plans.values().all(|plan| plan.takes_offloads || plan.tunnel_link.is_none()));
         let mut lacks_interface = false;
         for socket in self.sockets.values_mut() {
-            socket.receive(&self.signer, |frame| {
+            socket.receive(&self.codec, |frame| {
                 lacks_interface |= self.tap.as_ref().is_none_or(|tap| (&tap.file).write(frame).is_err());
             });
         }
@@ -102,13 +108,23 @@ impl Tunnel {
             self.open();
         }
         for _ in 0..BURST_MAX {
-            let Some(frame) = read_frame(&mut self.tap, &mut self.frame) else { return };
-            let Some((_, plan)) = plans.iter().find(|(peer, _)| frame.starts_with(&mac_bytes(tunnel_mac(peer.0))))
-            else {
-                continue;
-            };
-            if let Some(socket) = plan.tunnel_link.and_then(|link| self.sockets.get(&plan.ends[link]?)) {
-                socket.send(&self.signer, frame).ok();
+            let Some(frame) = read_frame(&mut self.tap, &mut self.buffer) else { return };
+            let is_for = |peer: VoterId| frame[tap::HEADER_BYTES..].starts_with(&mac_bytes(tunnel_mac(peer.0)));
+            let Some((_, plan)) = plans.iter().find(|(peer, _)| is_for(**peer)) else { continue };
+            if let Some(socket) = plan.tunnel_link.and_then(|link| self.sockets.get_mut(&plan.ends[link]?)) {
+                frame.clone_into(&mut self.frame);
+                socket.send(&mut self.codec, &mut self.frame).ok();
+            }
+        }
+    }
+
+    fn set_offloads(&mut self, are_wanted: bool) {
+        if are_wanted != self.has_offloads
+            && let Some(tap) = &self.tap
+        {
+            self.has_offloads = are_wanted;
+            if let Err(error) = tap.set_offloads(are_wanted) {
+                warn!(interface = self.name, %error, "cannot change the offloads of the forwarding tunnel");
             }
         }
     }
@@ -116,8 +132,8 @@ impl Tunnel {
 
 fn read_frame<'a>(tap: &mut Option<Tap>, buffer: &'a mut [u8]) -> Option<&'a [u8]> {
     match tap.as_mut()?.file.read(buffer) {
-        Ok(length) => buffer.get(..length),
-        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => None,
+        Ok(length) => buffer.get(..length).filter(|frame| frame.len() > tap::HEADER_BYTES),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
         Err(_) => {
             // The interface was deleted, and its descriptor would wake the thread forever.
             *tap = None;
