@@ -95,7 +95,8 @@ pub struct Control {
     pub challenge_arrived: Word,
     /// Roughly when this node last accepted a SYN for a VIP.
     pub last_syn: Word,
-    pub reserved_acked: Word,
+    /// When this node last closed a gate.
+    pub released_at: Word,
     /// One bit for each VIP, at [`crate::vips::vip_bit`]. An address whose bit is clear is not a
     /// VIP.
     pub vip_filter: [Word; VIP_FILTER_WORDS],

@@ -8,6 +8,7 @@
 
 use aya_ebpf::{macros::classifier, programs::TcContext};
 use baton_ebpf::{
+    late_syn::MARK_TURN_AROUND,
     layout::{
         Control, GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, TEST_FRAME_BYTES, gate_epoch, gate_peer, gate_role,
         tenure_row,
@@ -19,6 +20,7 @@ use super::{
     fast_path::{self, UNDECIDED},
     flow,
     frame::{Frame, ICMP, ICMPV6, TCP, discard, mark, redirect_ingress},
+    late_syn,
     maps::{CONTROL, GATE, TENURES},
     origin::{mark_origin, only_forwarded},
     policy,
@@ -56,6 +58,10 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
             return action;
         }
     }
+    if side == Side::ClientEgress && mark(frame) == MARK_TURN_AROUND {
+        frame.set_mark(0);
+        return redirect_ingress(frame.ifindex());
+    }
     if cfg!(feature = "disable-gate") {
         return frame.pass();
     }
@@ -84,6 +90,9 @@ fn gate(frame: &TcContext, side: Side) -> i32 {
         }
         if ingress && role == ROLE_CLOSED && is_routed_on(frame, &parsed.opaque(frame)) {
             return frame.pass();
+        }
+        if ingress {
+            late_syn::copy(frame, control, &parsed.opaque(frame), gate);
         }
         let action = block(frame, group, side, &parsed);
         let is_waiting = role != ROLE_CLOSED && lease_end != 0 && now >= lease_end + REPORTED_DROPS_NS;

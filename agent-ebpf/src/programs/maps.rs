@@ -1,11 +1,12 @@
 //! The BPF maps. The agent maps the arrays into its memory. The loader pins the maps in the node's
-//! directory, except for `RECENT` and those of `exit`.
+//! directory, except for `RECENT`, `LATE_SYNS` and those of `exit`.
 
 use aya_ebpf::{
     macros::map,
     maps::{Array, HashMap, LruHashMap, RingBuf},
 };
 use baton_ebpf::{
+    late_syn::RING_BYTES,
     layout::{Control, Counters, GateGroup, PEERS, Peer, SLOTS, TENURES_PER_GROUP, TenureRow, VIPS_MAX, WATCHED_MAX},
     recent::{FlowCacheRow, RECENT_MAX},
     steering::{FLOWS_MAX, FRAGMENTS_MAX, FlowKey, FlowState, FragmentKey, Steer},
@@ -64,6 +65,10 @@ pub static RECENT: Array<FlowCacheRow> = Array::with_max_entries(RECENT_MAX as u
 /// The owner of each fragmented packet.
 #[map]
 pub static FRAGMENTS: LruHashMap<FragmentKey, FlowState> = LruHashMap::with_max_entries(FRAGMENTS_MAX as u32, 0);
+
+/// The SYNs that the gate has dropped just after it has closed.
+#[map]
+pub static LATE_SYNS: RingBuf = RingBuf::with_byte_size(RING_BYTES, 0);
 
 /// The IDs of the processes whose exit is reported.
 #[map]

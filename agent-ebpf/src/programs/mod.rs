@@ -8,6 +8,7 @@ mod flow;
 mod frame;
 mod gate;
 mod hop_limit;
+mod late_syn;
 mod local;
 mod maps;
 mod neighbour;

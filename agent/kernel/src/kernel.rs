@@ -11,7 +11,7 @@ use baton_types::{
 };
 
 use crate::{
-    DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelConfig, KernelError, Tables, VipRow,
+    DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelConfig, KernelError, LateSyns, Tables, VipRow,
     attachments::Attachments, host, lock, maps::GateMaps, nftables::NftablesGate,
 };
 
@@ -111,6 +111,9 @@ impl Kernel {
     /// Sets a group's role at an epoch. After an error, the gate may still have its former role.
     pub fn set_gate(&self, slot: u32, epoch: Epoch, role: GateRole) -> Result<(), KernelError> {
         let before = self.tables.gates().state(slot).1;
+        if role == GateRole::Closed && before != GateRole::Closed {
+            self.tables.control().released_at.store(baton_host::clock::now());
+        }
         if !self.tables.gates().set(slot, epoch, role) {
             return Err(KernelError::Config(format!("slot {slot} does not exist")));
         }
@@ -166,6 +169,11 @@ impl Kernel {
     /// refused the program.
     pub fn exit_monitor(&self) -> Option<Arc<ExitMonitor>> {
         self.exit_monitor.clone()
+    }
+
+    /// Returns the SYNs that the BPF programs drop, to the first caller.
+    pub fn take_late_syns(&self) -> Option<LateSyns> {
+        lock(&self.bpf.as_ref()?.maps).late_syns.take()
     }
 
     /// Sets the voters whose acknowledgments renew the lease (docs/internals/safety.md, rule 9).

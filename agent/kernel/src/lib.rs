@@ -35,7 +35,7 @@ pub use error::KernelError;
 pub use exits::{ExitMonitor, ExitWatch};
 pub use gate_test::{GateFault, GateTest};
 pub use kernel::{Enforcement, Kernel};
-pub use maps::{GroupMac, VipRow, flows::Flow};
+pub use maps::{GroupMac, LateSyns, VipRow, flows::Flow};
 pub use start::{attach, in_memory, validate, with_nftables};
 pub use tables::{
     Buckets, CountersView, Deliveries, GateCounters, Gates, HeartbeatFields, LinkView, PeerPath, PeerView, Steering,

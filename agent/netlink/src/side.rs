@@ -28,6 +28,8 @@ pub enum Kind {
     PortTest = 3,
     /// A [beacon](crate::beacon) is signed like these datagrams, but travels in an ARP request.
     Beacon = 4,
+    /// A part of a frame in the tunnel that the receiver still has to segment or to checksum.
+    OffloadedTunnel = 5,
 }
 
 impl Kind {

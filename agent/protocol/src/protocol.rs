@@ -47,8 +47,10 @@ impl Protocol {
     pub const RUNTIME_CHANGES: Self = Self(14);
     /// Adds [`crate::entry::Entry::Grace`]. The merit in a heartbeat or a beacon implies this version.
     pub const REUNION: Self = Self(15);
+    /// Adds the message with the SYNs that a gate has dropped, and offloads in the tunnel.
+    pub const LATE_SYNS: Self = Self(16);
     /// The version of this build.
-    pub const CURRENT: Self = Self::REUNION;
+    pub const CURRENT: Self = Self::LATE_SYNS;
 }
 
 /// The fields that represent the version in a report.

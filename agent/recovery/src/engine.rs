@@ -164,6 +164,16 @@ impl<A: Agent> Engine<A> {
         self.batch_at.is_none()
     }
 
+    pub const fn agent(&self) -> &A {
+        &self.agent
+    }
+
+    /// Returns a VIP's group, this node's role at the last step, and whether it had announced the VIP as its owner.
+    pub fn state_of(&self, vip: IpAddr) -> Option<(&Group, GateRole, bool)> {
+        let group = &self.groups[*self.group_of.get(&vip)?];
+        Some((&group.config, group.role, group.is_serving()))
+    }
+
     pub fn is_gate_closed(&self, slot: u32) -> bool {
         self.agent.gate(slot).1 == GateRole::Closed
     }

@@ -9,13 +9,15 @@
 //! sockops, conntrack ─► Tracker ─► Sender ═══► Receiver ─► Replicas ─► Sweep ─► clients
 //! ```
 //!
-//! An old owner that is still running also relays the SYNs that reach it during the failover.
+//! An old owner that is still running also passes on the SYNs that reach it during the failover: by `late_syns`
+//! if all nodes have BPF, and otherwise by `relay`.
 //!
 //! All of this runs on one thread, which has normal priority except just after a takeover. Only
 //! `linux` makes system calls.
 
 mod connection;
 mod engine;
+mod late_syns;
 mod linux;
 mod local;
 mod relay;
@@ -60,8 +62,10 @@ pub struct Group {
     /// The group's row in the gate.
     pub slot: u32,
     pub vips: Vec<IpAddr>,
-    /// The VIPs whose SYNs are relayed to the next owner, each with its interface on this node.
-    pub relayed: Vec<(IpAddr, String)>,
+    /// The interface of each VIP on this node.
+    pub interfaces: Vec<(IpAddr, String)>,
+    /// Whether a frame reaches the next owner at the MAC address in its announcement.
+    pub can_relay: bool,
     /// The nodes that can own the group.
     pub nodes: Vec<VoterId>,
 }

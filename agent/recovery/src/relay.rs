@@ -3,19 +3,20 @@
 //! When a service crashes, its clients are reset and reconnect before the VIP has moved. The closed
 //! gate drops their SYNs, and each client would wait a second for its retransmission. To the next
 //! owner, a relayed SYN is an ordinary packet that the network has delayed.
+//!
+//! This needs no BPF and nothing of the next owner, so it serves where [`crate::late_syns`] cannot.
 
 use std::{
     collections::{BTreeMap, HashSet},
     net::IpAddr,
 };
 
+use baton_ebpf::late_syn::HOLD_NS;
 use baton_netlink::{claim::Claim, link::Mac};
 use baton_types::ids::{MILLISECOND, Nanos};
 
 use crate::{connection::Key, segment};
 
-/// How long to wait for the next owner. After a longer outage, one retransmission matters little.
-const HOLD_TIME: Nanos = 5_000 * MILLISECOND;
 /// How long to continue after the announcement, for routers that take a moment to process it.
 const LINGER_TIME: Nanos = 100 * MILLISECOND;
 /// The maximum number of SYNs per failover. Further clients wait for their retransmission.
@@ -62,7 +63,7 @@ pub struct Relay {
 impl Relay {
     /// Starts to hold the SYNs for a VIP, whose group has the given row in the gate.
     pub fn hold(&mut self, now: Nanos, slot: u32, vip: IpAddr, ifindex: u32) {
-        let (until, seen, held) = (now + HOLD_TIME, HashSet::new(), Vec::new());
+        let (until, seen, held) = (now + HOLD_NS, HashSet::new(), Vec::new());
         self.vips.insert(vip, ReleasedVip { slot, ifindex, until, next_owner: None, seen, held });
     }
 
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn nothing_is_relayed_late_between_interfaces_or_after_the_gate_has_reopened() {
-        assert_eq!(holding([1]).receive(HOLD_TIME, announcement(), |_| true), []);
+        assert_eq!(holding([1]).receive(HOLD_NS, announcement(), |_| true), []);
         assert_eq!(holding([1]).receive(1, Frame { ifindex: 3, ..announcement() }, |_| true), []);
         assert_eq!(holding([1]).receive(1, announcement(), |_| false), []);
         let mut relay = holding([]);
@@ -151,9 +152,9 @@ mod tests {
     fn a_flood_is_bounded_and_does_not_affect_the_next_failover() {
         let mut relay = holding(0..20_000);
         assert_eq!(relay.receive(1, announcement(), |_| true).len(), SYNS_MAX);
-        relay.expire(HOLD_TIME);
-        relay.hold(HOLD_TIME, 0, VIP.into(), 2);
-        relay.receive(HOLD_TIME, syn(ROUTER, OLD, 1), |_| true);
-        assert_eq!(relay.receive(HOLD_TIME, announcement(), |_| true).len(), 1);
+        relay.expire(HOLD_NS);
+        relay.hold(HOLD_NS, 0, VIP.into(), 2);
+        relay.receive(HOLD_NS, syn(ROUTER, OLD, 1), |_| true);
+        assert_eq!(relay.receive(HOLD_NS, announcement(), |_| true).len(), 1);
     }
 }

@@ -89,7 +89,22 @@ pub fn parse_bare_syn(packet: &[u8]) -> Option<Connection> {
         _ => (40, 40 + length_at(4)?),
     };
     let headers = tcp + usize::from(packet.get(tcp + 12)? >> 4) * 4;
-    (total == headers && total <= packet.len()).then_some(segment.connection)
+    (total == headers && total >= tcp + usize::from(TCP_HEADER_BYTES) && tcp >= 20 && total <= packet.len())
+        .then_some(segment.connection)
+}
+
+/// Returns a bare SYN as it would be on a wire. A virtual interface leaves only the sum of the pseudo-header in the
+/// checksum field. Any other wrong checksum stays wrong.
+pub fn with_whole_checksum(syn: &[u8]) -> Vec<u8> {
+    let (addresses, tcp) = if syn[0] >> 4 == 4 { (12..20, usize::from(syn[0] & 0x0f) * 4) } else { (8..40, 40) };
+    let length = syn[tcp + 12] >> 4 << 2;
+    let mut packet = syn[..tcp + usize::from(length)].to_vec();
+    let pseudo_header = Sum16BitWords::new().add_4bytes([0, TCP, 0, length]).add_slice(&packet[addresses]);
+    if field(&packet, tcp + 16) == Some((!pseudo_header.ones_complement()).to_ne_bytes()) {
+        let checksum = Sum16BitWords::new().add_slice(&packet[tcp..]).ones_complement();
+        packet[tcp + 16..tcp + 18].copy_from_slice(&checksum.to_ne_bytes());
+    }
+    packet
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {
@@ -107,6 +122,16 @@ mod tests {
     use etherparse::PacketBuilder;
 
     use super::*;
+
+    #[test]
+    fn only_a_partial_checksum_is_completed() {
+        let mut whole = Vec::new();
+        PacketBuilder::ipv4([1; 4], [2; 4], 64).tcp(1, 80, 7, WINDOW).syn().write(&mut whole, &[]).unwrap();
+        let with_checksum = |checksum: [u8; 2]| [&whole[..36], &checksum, &whole[38..]].concat();
+        assert_eq!(with_whole_checksum(&with_checksum([6, 6 + TCP + 20])), whole);
+        assert_eq!(with_whole_checksum(&with_checksum([1, 2])), with_checksum([1, 2]));
+        assert_eq!(with_whole_checksum(&[&whole[..], &[0; 6]].concat()), whole);
+    }
 
     #[test]
     fn only_a_whole_syn_without_data_is_bare() {

@@ -43,7 +43,8 @@ fn groups() -> Vec<Group> {
         id: GroupId::new("web"),
         slot: 0,
         vips: vec![connection(0).vip],
-        relayed: Vec::new(),
+        interfaces: Vec::new(),
+        can_relay: false,
         nodes: [A, B, C].map(id).into(),
     }]
 }

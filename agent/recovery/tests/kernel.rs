@@ -99,12 +99,18 @@ struct Node {
 impl Node {
     fn start(ns: Namespace, id: u8) -> Self {
         let vips = VIPS.map(|vip| vip.parse().unwrap()).into();
-        let relayed = VIPS.map(|vip| (vip.parse().unwrap(), "eth0".to_owned())).into();
-        let groups =
-            vec![Group { id: GroupId::new("web"), slot: 0, vips, relayed, nodes: vec![VoterId(1), VoterId(2)] }];
+        let interfaces = VIPS.map(|vip| (vip.parse().unwrap(), "eth0".to_owned())).into();
+        let groups = vec![Group {
+            id: GroupId::new("web"),
+            slot: 0,
+            vips,
+            interfaces,
+            can_relay: true,
+            nodes: vec![VoterId(1), VoterId(2)],
+        }];
         let settings = Settings { me: VoterId(id), incarnation: 1, connections_max: CONNECTIONS_MAX, realtime: true };
         let state = Arc::<FakeState>::default();
-        let recovery = ns.run(|| Recovery::start(settings, FakeAgent(VoterId(id), Arc::clone(&state))).unwrap());
+        let recovery = ns.run(|| Recovery::start(settings, FakeAgent(VoterId(id), Arc::clone(&state)), None).unwrap());
         recovery.set_groups(groups);
         Self { ns, state, recovery }
     }

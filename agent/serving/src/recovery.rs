@@ -80,7 +80,7 @@ pub fn start(parts: &Parts) -> io::Result<(Recovery, Outbox)> {
         realtime: active.config.this.realtime,
     };
     let agent = AgentAccess { tables: parts.kernel.tables(), outbox, node: parts.node.clone() };
-    let recovery = Recovery::start(settings, agent)?;
+    let recovery = Recovery::start(settings, agent, parts.kernel.take_late_syns().map(|syns| syns.0))?;
     recovery.set_groups(tracked_groups(&active));
     Ok((recovery, Outbox(messages)))
 }
@@ -94,11 +94,12 @@ fn tracked_groups(active: &ActiveConfig) -> Vec<Group> {
             return None;
         }
         let slot = active.slots.of(&group.id)?;
-        // A SYN is relayed to the MAC address in the next owner's announcement.
         let can_relay = group.is_on_one_segment() && group.virtual_mac.is_none();
-        let relayed = group.vips.iter().filter(|vip| can_relay && !active.withheld.has(&vip.address));
-        let relayed = relayed.filter_map(|vip| Some((vip.address, vip.interface.get(&active.config.this.id)?.clone())));
-        Some(Group { id: group.id.clone(), slot, vips, relayed: relayed.collect(), nodes: group.nodes.to_vec() })
+        let served = group.vips.iter().filter(|vip| !active.withheld.has(&vip.address));
+        let interfaces =
+            served.filter_map(|vip| Some((vip.address, vip.interface.get(&active.config.this.id)?.clone())));
+        let interfaces = interfaces.collect();
+        Some(Group { id: group.id.clone(), slot, vips, interfaces, can_relay, nodes: group.nodes.to_vec() })
     };
     active.config.shared.groups.values().filter_map(tracked).collect()
 }
@@ -188,7 +189,13 @@ impl Component for ConnectionRecovery {
                 && snapshot.supports(*peer, Protocol::CONNECTIONS)
         };
         let incarnation = |peer| Some((peer, snapshot.core.report_of(peer)?.incarnation));
-        let peers = snapshot.peers().filter(can_receive).filter_map(incarnation).collect();
+        let peers: BTreeMap<_, _> = snapshot.peers().filter(can_receive).filter_map(incarnation).collect();
+        // A forwarding path shows that both nodes have BPF.
+        let lacks_late_syns =
+            |peer: &VoterId| snapshot.view.steers & peer.bit() == 0 || !snapshot.supports(*peer, Protocol::LATE_SYNS);
+        if !peers.is_empty() {
+            self.recovery.set_needs_relay(peers.keys().any(lacks_late_syns));
+        }
         if peers != self.peers {
             self.peers = peers;
             self.recovery.set_peers(self.peers.clone());

@@ -125,36 +125,86 @@ stop) rm -f "$BATON_NODE.up"; mv hold stopping; while [ -e stopping ]; do sleep 
 esac
 "#;
 
-/// The clients connect while no node serves the VIPs. They cannot retransmit a SYN, so they hang
-/// unless the old owner relays the first one.
-#[test]
-fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let resource = "[[group.resource]]\nname = \"held\"\nkind = \"script\"\ncommand = \"{lab}/held\"\n";
-    let baton = agents().with_haproxy("").with_resources(resource).with_script("held", HELD_STOP);
-    let mut scene =
-        Scene::builder(Spec::standard("recovery-relay"))?.with_load(Proxied::BySystem).start(Box::new(baton))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
+/// Makes a client hang unless the first SYN of a connection arrives.
+fn forbid_retransmission(client: &NetNs) -> Result<()> {
+    let one_syn = "table inet one_syn { set sent { typeof tcp sequence; flags dynamic; }\n\
+        chain out { type filter hook postrouting priority filter;\n\
+        tcp flags syn tcp sequence @sent drop\ntcp flags syn add @sent { tcp sequence }\n}\n}\n";
+    client.run_with_input("nft", &["-f", "-"], one_syn)
+}
+
+/// Connects from a client and from a host behind it, between the two halves of a fault.
+fn connect_during(
+    scene: &mut Scene,
+    begin: impl FnOnce(&mut Scene) -> Result<()>,
+    end: impl FnOnce(&mut Scene) -> Result<()>,
+) -> Result<()> {
     let hosts = [scene.client()?, host_behind_nat(&scene.lab, scene.lab.client()?)?];
     let paths = || hosts.iter().flat_map(|host| at_vips(proxy::PORT).map(|vip| (host, vip)));
     // These connections fill the neighbor tables.
     paths().try_for_each(|(host, vip)| HttpSession::open(host, vip).map(drop))?;
-    let one_syn = "table inet one_syn { set sent { typeof tcp sequence; flags dynamic; }\n\
-        chain out { type filter hook postrouting priority filter;\n\
-        tcp flags syn tcp sequence @sent drop\ntcp flags syn add @sent { tcp sequence }\n}\n}\n";
-    scene.client()?.run_with_input("nft", &["-f", "-"], one_syn)?;
-
-    let stopping = scene.lab.dir().path().join("stopping");
-    fs::write(stopping.with_file_name("hold"), "")?;
-    kill_process(proxy::worker(&scene.lab, &scene.lab.nodes[owner])?, Signal::KILL)?;
-    wait::until(TIMEOUT, "the group to stop", || Ok(stopping.exists()))?;
+    forbid_retransmission(&hosts[0])?;
+    begin(scene)?;
     let attempts = paths().map(|(host, vip)| Ok(host.run(move || mio::net::TcpStream::connect(vip))??));
     let attempts = attempts.collect::<Result<Vec<_>>>()?;
     let connected = || attempts.iter().filter(|stream| stream.peer_addr().is_ok()).count();
-    ensure!(connected() == 0, "a node accepted a connection during the failover");
-    fs::remove_file(stopping)?;
-    wait::until(RECOVERY_TIMEOUT, "all clients to connect", || Ok(connected() == attempts.len()))?;
-    wait::until(TIMEOUT, "the capture to end", || Ok(scene.system.logs().contains("relayed connection attempts")))
+    ensure!(connected() == 0, "a node accepted a connection during the fault");
+    end(scene)?;
+    wait::until(RECOVERY_TIMEOUT, "all clients to connect", || Ok(connected() == attempts.len()))
+}
+
+#[test]
+fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let resource = "[[group.resource]]\nname = \"held\"\nkind = \"script\"\ncommand = \"{lab}/held\"\n";
+    for has_bpf in [true, false] {
+        let mut baton = agents().with_haproxy("").with_resources(resource).with_script("held", HELD_STOP);
+        if !has_bpf {
+            baton = baton.without_bpf("lb2").with_group_settings("prefer = { lb1 = 100 }");
+        }
+        let builder = Scene::builder(Spec::standard("recovery-relay"))?.with_load(Proxied::BySystem);
+        let mut scene = builder.start(Box::new(baton))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let stopping = scene.lab.dir().path().join("stopping");
+        let crash = |scene: &mut Scene| {
+            fs::write(stopping.with_file_name("hold"), "")?;
+            kill_process(proxy::worker(&scene.lab, &scene.lab.nodes[owner])?, Signal::KILL)?;
+            wait::until(TIMEOUT, "the group to stop", || Ok(stopping.exists()))
+        };
+        connect_during(&mut scene, crash, |_| Ok(fs::remove_file(&stopping)?))?;
+        let message = if has_bpf { "accepted connection attempts" } else { "relayed connection attempts" };
+        wait::until(TIMEOUT, message, || Ok(scene.system.logs().contains(message)))?;
+    }
+    Ok(())
+}
+
+/// With the other node's agent stopped too, the owner keeps its group. Otherwise the group moves, and the clients
+/// have not heard of that yet.
+#[test]
+fn clients_that_connect_while_the_owners_agent_stalls_need_no_retransmission() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    for keeps_group in [false, true] {
+        let builder = Scene::builder(Spec::standard("recovery-stall"))?.with_load(Proxied::BySystem);
+        let mut scene = builder.start(Box::new(agents().with_haproxy("")))?;
+        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let stall = |scene: &mut Scene| {
+            scene.system.arbiter_process().context("no arbiter")?.pause()?;
+            [1 - owner, owner].into_iter().try_for_each(|node| scene.system.pause(node))?;
+            wait::until(TIMEOUT, "the lease to end", || Ok(scene.wire.answering(VIP4.into(), 60_000_000).is_empty()))
+        };
+        connect_during(&mut scene, stall, |scene| {
+            if !keeps_group {
+                scene.system.arbiter_process().context("no arbiter")?.resume()?;
+                scene.system.resume(1 - owner)?;
+                wait::until(TIMEOUT, "the failover", || {
+                    Ok(scene.wire.answering(VIP4.into(), 60_000_000) == [1 - owner])
+                })?;
+            }
+            [owner, 1 - owner].into_iter().try_for_each(|node| scene.system.resume(node))?;
+            scene.system.arbiter_process().context("no arbiter")?.resume()
+        })?;
+    }
+    Ok(())
 }
 
 #[test]

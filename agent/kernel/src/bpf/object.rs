@@ -97,7 +97,8 @@ pub(crate) const TENURES: &str = "TENURES";
 pub(crate) const STEER: &str = "STEER";
 pub(crate) const FLOWS: &str = "FLOWS";
 pub(crate) const FRAGMENTS: &str = "FRAGMENTS";
-/// The maps of the exit monitor, which are not pinned.
+/// The maps that are not pinned.
+pub(crate) const LATE_SYNS: &str = "LATE_SYNS";
 pub(crate) const WATCHED: &str = "WATCHED";
 pub(crate) const EXITS: &str = "EXITS";
 const MAPS: [&str; 11] = [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, STEER, FLOWS, FRAGMENTS];

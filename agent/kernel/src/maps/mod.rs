@@ -10,7 +10,7 @@ use std::{
 
 use aya::{
     Ebpf, Pod,
-    maps::{HashMap, MapData},
+    maps::{HashMap, MapData, RingBuf},
 };
 use baton_ebpf::{
     layout::{VIP_FILTER_WORDS, VIPS_MAX},
@@ -21,7 +21,7 @@ use baton_ebpf::{
 use self::flows::{Flow, FlowReader, FlowTable};
 use crate::{
     Tables,
-    bpf::object::{FLOWS, MACS, VIPS},
+    bpf::object::{FLOWS, LATE_SYNS, MACS, VIPS},
     error::{KernelError, map_error},
 };
 
@@ -43,6 +43,15 @@ pub struct GroupMac {
     pub mac: [u8; 6],
 }
 
+/// The ring buffer of the [late SYNs](baton_ebpf::late_syn).
+pub struct LateSyns(pub RingBuf<MapData>);
+
+impl std::fmt::Debug for LateSyns {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LateSyns")
+    }
+}
+
 /// The maps that the agent writes through system calls.
 #[derive(Debug)]
 pub(crate) struct GateMaps {
@@ -53,6 +62,7 @@ pub(crate) struct GateMaps {
     last_vip_number: u16,
     macs: HashMap<MapData, u64, u32>,
     flows: FlowTable,
+    pub(crate) late_syns: Option<LateSyns>,
 }
 
 impl GateMaps {
@@ -63,7 +73,9 @@ impl GateMaps {
         let macs = HashMap::try_from(map(MACS)?).map_err(map_error(MACS))?;
         let known = read_map(&vips, VIPS)?;
         let last = known.values().copied().map(vip_number).max().unwrap_or(0);
-        Ok(Self { vips, known, last_vip_number: last, macs, flows: FlowTable::take(map(FLOWS)?)? })
+        let flows = FlowTable::take(map(FLOWS)?)?;
+        let late_syns = LateSyns(RingBuf::try_from(map(LATE_SYNS)?).map_err(map_error(LATE_SYNS))?);
+        Ok(Self { vips, known, last_vip_number: last, macs, flows, late_syns: Some(late_syns) })
     }
 
     /// Returns whether the map contains exactly these VIPs.

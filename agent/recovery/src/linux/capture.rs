@@ -66,9 +66,9 @@ impl Capture {
 
     /// Sets the groups. Held SYNs are discarded, because their VIP may now be in another group.
     pub fn set_groups(&mut self, groups: &[Group]) {
-        let relayed = groups.iter().filter(|group| !group.relayed.is_empty());
+        let relayed = groups.iter().filter(|group| group.can_relay);
         (self.groups, self.relay) =
-            (relayed.map(|group| (group.slot, group.relayed.clone())).collect(), Relay::default());
+            (relayed.map(|group| (group.slot, group.interfaces.clone())).collect(), Relay::default());
         self.open_spare();
     }
 
@@ -85,6 +85,10 @@ impl Capture {
                 self.relay.hold(now, slot, *vip, ifindex);
             }
         }
+    }
+
+    pub const fn is_active(&self) -> bool {
+        self.active.is_some()
     }
 
     pub fn descriptor(&self) -> Option<BorrowedFd<'_>> {

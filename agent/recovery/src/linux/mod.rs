@@ -1,6 +1,7 @@
 //! The thread and its system calls.
 
 mod capture;
+mod courier;
 mod packet;
 mod sockets;
 mod sockops;

@@ -4,10 +4,14 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     os::fd::{AsFd, OwnedFd},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use aya::maps::{MapData, RingBuf};
 use baton_host::{clock, descriptors, realtime, workers};
 use baton_types::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
 use bytes::Bytes;
@@ -18,6 +22,7 @@ use tracing::warn;
 
 use super::{
     capture::{Capture, SpareSocket},
+    courier::Courier,
     sockets::SweepSockets,
     source::KernelSource,
 };
@@ -47,6 +52,7 @@ struct Handle {
     status: watch::Receiver<Status>,
     wake: Arc<OwnedFd>,
     spare: Arc<SpareSocket>,
+    needs_relay: AtomicBool,
     /// The thread, if it may be given real-time priority.
     thread: Arc<OnceLock<Pid>>,
 }
@@ -63,13 +69,25 @@ enum Update {
 
 impl Recovery {
     /// Starts the thread, which inherits the caller's network namespace and runs at normal priority.
-    pub fn start(settings: Settings, agent: impl Agent + Send + 'static) -> io::Result<Self> {
+    /// `late_syns` has the SYNs that the gate drops.
+    pub fn start(
+        settings: Settings,
+        agent: impl Agent + Send + 'static,
+        late_syns: Option<RingBuf<MapData>>,
+    ) -> io::Result<Self> {
         let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
         let ((messages, inbox), (updates, update_inbox)) = (mpsc::channel(INBOX_MAX), mpsc::unbounded_channel());
         let (publisher, status) = watch::channel(Status::default());
         let capture = Capture::default();
         let spare = capture.spare();
-        let mut worker = Worker { capture, inbox, updates: update_inbox, status: publisher, wake: Arc::clone(&wake) };
+        let mut worker = Worker {
+            capture,
+            courier: Courier::new(settings.me, late_syns),
+            inbox,
+            updates: update_inbox,
+            status: publisher,
+            wake: Arc::clone(&wake),
+        };
         let thread = Arc::new(OnceLock::new());
         let id = settings.realtime.then(|| Arc::clone(&thread));
         let limit = settings.connections_max;
@@ -81,7 +99,7 @@ impl Recovery {
             }
             worker.run(&mut engine, &mut source, limit);
         })?;
-        Ok(Self(Arc::new(Handle { messages, updates, status, wake, spare, thread })))
+        Ok(Self(Arc::new(Handle { messages, updates, status, wake, spare, needs_relay: true.into(), thread })))
     }
 
     /// Delivers a message for which [`crate::is_replication_message`] is true.
@@ -114,8 +132,15 @@ impl Recovery {
     /// Reports that an owner is about to close a row of the gate. The SYNs that the row then drops
     /// are relayed to the next owner.
     pub fn gate_closing(&self, slot: u32) {
-        self.0.spare.start();
-        self.0.update(Update::GateClosing(slot));
+        if self.0.needs_relay.load(Relaxed) {
+            self.0.spare.start();
+            self.0.update(Update::GateClosing(slot));
+        }
+    }
+
+    /// Sets whether this node or a possible next owner has no BPF, or an earlier version.
+    pub fn set_needs_relay(&self, needs_relay: bool) {
+        self.0.needs_relay.store(needs_relay, Relaxed);
     }
 
     /// Reports that a row of the gate has changed.
@@ -149,6 +174,7 @@ impl Drop for Handle {
 
 struct Worker {
     capture: Capture,
+    courier: Courier,
     inbox: mpsc::Receiver<(VoterId, Bytes)>,
     updates: mpsc::UnboundedReceiver<Update>,
     status: watch::Sender<Status>,
@@ -162,6 +188,8 @@ impl Worker {
         loop {
             rustix::io::read(&self.wake, &mut [0; 8]).ok();
             let now = clock::now();
+            // After a pause, these SYNs are older than the capture that the next update may begin.
+            self.courier.read(now, self.capture.is_active());
             while let Ok(update) = self.updates.try_recv() {
                 match update {
                     Update::Groups(groups) => {
@@ -180,10 +208,13 @@ impl Worker {
                 }
             }
             while let Ok((from, message)) = self.inbox.try_recv() {
-                engine.receive_message(now, from, &message);
+                if !self.courier.receive_message(now, &message) {
+                    engine.receive_message(now, from, &message);
+                }
             }
             sockets.receive(|segment, hop| engine.receive_segment(now, segment, hop));
             let step_at = engine.step(now, source, &mut sockets);
+            let courier_at = self.courier.step(now, engine);
             let capture_end = self.capture.step(now, |slot| engine.is_gate_closed(slot));
             if boosted_until.take_if(|until| now >= *until || !engine.is_in_first_round()).is_some() {
                 realtime::set_priority(gettid(), 0);
@@ -205,6 +236,7 @@ impl Worker {
             let deadlines = [
                 step_at,
                 capture_end,
+                courier_at,
                 source.reconcile(now, engine.is_tracking()),
                 (!is_status_due).then_some(status_at),
             ];
@@ -214,6 +246,7 @@ impl Worker {
             }
             awaited.extend(sockets.descriptors());
             awaited.extend(self.capture.descriptor());
+            awaited.extend(self.courier.descriptor());
             awaited.push(self.wake.as_fd());
             let timeout = deadlines.into_iter().flatten().min().map(|at| at.saturating_sub(clock::now()));
             descriptors::wait_until_readable(awaited.into_iter(), timeout.map(Duration::from_nanos));

@@ -15,7 +15,7 @@ use crate::connection::{Change, Connection, Endpoint, Key};
 
 /// The first byte of a message. It occurs in no UTF-8 text, which distinguishes these messages from
 /// the JSON messages on the same channel.
-const MAGIC: u8 = 0xc1;
+pub const MAGIC: u8 = 0xc1;
 /// The maximum number of records in a section, which then has at most 11 KiB.
 const RECORDS_MAX: usize = 512;
 

@@ -22,7 +22,11 @@ use super::{
     state::NetworkState,
 };
 use baton_backplane::heartbeat::HeartbeatState;
-use baton_cluster::ids::{Role, VoterId};
+use baton_cluster::{
+    core::Core,
+    ids::{Role, VoterId},
+    protocol::Protocol,
+};
 use baton_config::{Config, Voter};
 use baton_ebpf::path_probe::TUNNEL;
 use baton_kernel::{PeerPath, Tables};
@@ -151,7 +155,7 @@ impl Steering {
 
     /// Writes the best path to each peer to the BPF map. Returns the peers to which packets can be steered, as
     /// [`VoterId::bit`]s.
-    pub fn update(&mut self, tables: &Tables, heartbeats: &HeartbeatState, quality: &LinkQuality) -> u16 {
+    pub fn update(&mut self, core: &Core, tables: &Tables, heartbeats: &HeartbeatState, quality: &LinkQuality) -> u16 {
         let Some(forwarder) = &self.forwarder else {
             self.states.extend(self.peers.iter().map(|peer| (peer.id, Forwarding::NoBpf)));
             return 0;
@@ -164,7 +168,8 @@ impl Steering {
                 tables.steering().set_needs_proof(peer.id, number, returns_probes || !link.is_adjacent);
             }
             let links = self.rank_links(peer, heartbeats, quality);
-            let plan = self.plan(peer, &links, tables);
+            let takes_offloads = core.report_of(peer.id).is_some_and(|report| report.protocol >= Protocol::LATE_SYNS);
+            let plan = Plan { takes_offloads, ..self.plan(peer, &links, tables) };
             let is_probed = returns_probes && peer.vips != [None; 2];
             forwarder.set_plan(peer.id, if is_probed { plan } else { Plan::default() });
             let (state, path) = self.select(peer.id, &plan, &links, is_probed.then_some(&**findings));
