@@ -71,6 +71,9 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for the cluster to undo a move after which clients cannot reach the target.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How long the old owner of a routed group needs to notice that its replies are dropped.
+const REPLY_CHECK_TIME: Duration = Duration::from_secs(3);
+
 /// How long to wait for the old primary of a database to become a replica.
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -127,9 +130,11 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
     let mut has_warned = false;
     let mut has_listed_skipped = false;
     let mut reachable_at = start;
+    let mut confirmed_at = None;
     loop {
         let status = client.group_status(group)?;
         let skipped = status.skipped_preparations(group).map(str::to_owned);
+        let lost_replies = lost_replies(&status, group);
         let Some(current) = status.groups.into_iter().find(|g| g.name == *group) else {
             return Err(CliError::Timeout(format!("group {group} no longer exists")));
         };
@@ -199,7 +204,12 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         let is_confirmed = cut_off.is_none()
             && current.reachability.get(node).is_none_or(|found| found.finding != Finding::Confirming);
         if owned && group_progress::is_up(&current) && is_confirmed {
-            if !drains || *no_drain {
+            if let Some(problem) = lost_replies {
+                return Err(CliError::Failed(format!("{group} is running on {node}, but {problem}")));
+            }
+            let confirmed_for = confirmed_at.get_or_insert_with(Instant::now).elapsed();
+            let awaits_replies = is_routed(&current, node) && confirmed_for < REPLY_CHECK_TIME;
+            if !drains || (*no_drain && !awaits_replies) {
                 let exit = print_result(group, &current)?;
                 if !current.replicated.is_empty() && !no_drain {
                     wait_for_replica(&mut client, group)?;
@@ -223,6 +233,19 @@ pub(super) fn run(args: &Args, file: &Path, mut client: Client) -> Result<Exit, 
         }
         client.wait_for_change()?;
     }
+}
+
+/// Returns the problem if the node that the group has just left reports that its replies are dropped.
+fn lost_replies(status: &StatusReport, group: &str) -> Option<String> {
+    let from = status.group(group)?.last_move.as_ref()?.from.as_deref()?;
+    let mut problems = status.conditions.iter().filter(|problem| problem.is(&catalog::REPLIES_LOST));
+    let problem = problems.find(|problem| problem.subject.group() == Some(group) && problem.is_on(from))?;
+    Some(problem.condition.to_string())
+}
+
+/// Whether a router or a cloud provider has had to follow the owner.
+fn is_routed(group: &GroupStatus, owner: &str) -> bool {
+    group.spare_ranks.is_some() || group.reachability.get(owner).is_some_and(|it| it.finding == Finding::Delivered)
 }
 
 pub(super) fn warn_skipped(text: &str) {

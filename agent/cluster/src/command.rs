@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 pub use baton_protocol::event::ClusterEvent;
-pub use baton_types::gate::{Electorate, GateRole};
+pub use baton_types::gate::{Electorate, GateRole, vip_lifetime};
 
 use super::{
     entry::{Cause, Entry, Writer},

@@ -53,11 +53,14 @@ pub struct Evidence {
     pub reason: String,
     /// The ownership that the finding is about, unless it also applies to a standby.
     pub epoch: Option<Epoch>,
+    /// Whether clients' packets arrive all the time, so that the next owner must get some too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_busy: bool,
 }
 
 impl Evidence {
     pub fn new(finding: Finding, reason: impl Into<String>) -> Self {
-        Self { finding, reason: reason.into(), epoch: None }
+        Self { finding, reason: reason.into(), epoch: None, is_busy: false }
     }
 
     pub fn is_unreachable(&self) -> bool {

@@ -282,3 +282,21 @@ fn an_owner_is_not_serving_while_another_machine_gets_the_confirmed_address() ->
     lab.nodes.iter().try_for_each(|node| node.ns.ip(&format!("route del {route}")))?;
     wait_for_state(&scene, 0, "serving")
 }
+
+#[test]
+fn a_busy_vip_that_gets_no_packet_after_a_failover_is_not_serving() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = Scene::builder(Spec::standard("cloud-left-behind"))?;
+    let _location = mock(&builder.lab, hetzner)?;
+    let environment = format!("HCLOUD_TOKEN = \"testing\", HCLOUD_ENDPOINT = \"{ENDPOINT}/v1\"");
+    let (mut scene, old) = start(builder, &example("hetzner-floating-ip", &[], &environment)?)?;
+    // The VIP counts as busy after two seconds.
+    thread::sleep(Duration::from_secs(4));
+    let client = scene.client()?;
+    let mac = baton_netlink::link::Mac(scene.lab.nodes[old].client_mac);
+    client.ip(&format!("neighbour replace {VIP4} lladdr {mac} dev front0 nud permanent"))?;
+    Fault::CutOff.apply(&mut scene, old)?;
+    wait_for_state(&scene, 1 - old, "unreachable")?;
+    client.ip(&format!("neighbour del {VIP4} dev front0"))?;
+    wait_for_state(&scene, 1 - old, "serving")
+}

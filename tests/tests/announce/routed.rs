@@ -241,6 +241,18 @@ fn tunnel_the_backplane(lab: &Lab) -> Result<()> {
     lab.nodes.iter().try_for_each(|node| node.ns.ip("link set front0 mtu 1450\n"))
 }
 
+fn start_echo_servers(lab: &Lab) -> Result<()> {
+    for node in &lab.nodes {
+        let listener = node.ns.run(|| TcpListener::bind("[::]:80"))??;
+        thread::spawn(move || {
+            for stream in listener.incoming().flatten() {
+                thread::spawn(move || io::copy(&mut &stream, &mut &stream));
+            }
+        });
+    }
+    Ok(())
+}
+
 fn echo(mut stream: &TcpStream) -> Result<()> {
     let (sent, mut received) = ([7; 20_000], [0; 20_000]);
     stream.set_read_timeout(Some(TIMEOUT))?;
@@ -252,14 +264,7 @@ fn keeps_connections(daemon: Daemon) -> Result<()> {
     let _lock = Exclusive::take()?;
     let builder = routed(Routing::leaf_spine(daemon), Spec { backplanes: 1, ..Spec::standard("routed-move") })?;
     tunnel_the_backplane(&builder.lab)?;
-    for node in &builder.lab.nodes {
-        let listener = node.ns.run(|| TcpListener::bind("[::]:80"))??;
-        thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                thread::spawn(move || io::copy(&mut &stream, &mut &stream));
-            }
-        });
-    }
+    start_echo_servers(&builder.lab)?;
     let (mut scene, old) = start(builder, agents())?;
     let client = scene.lab.client()?.ns.clone();
     let vips = [IpAddr::from(VIP4), VIP6.into()].into_iter().cycle().take(20);
@@ -295,4 +300,30 @@ fn a_move_with_bird_keeps_its_connections_over_vxlan() -> Result<()> {
 #[test]
 fn a_move_with_frr_keeps_its_connections_over_vxlan() -> Result<()> {
     repeat_if_stalled(|| keeps_connections(Daemon::Frr))
+}
+
+#[test]
+fn a_move_behind_strict_urpf_fails_and_resets_its_connections() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let builder = routed(Routing::leaf_spine(Daemon::Bird), Spec::standard("routed-urpf"))?;
+    for router in &fabric(&builder.lab)?.leaves {
+        router.ns.sysctl("net/ipv4/conf/all/rp_filter", "1")?;
+    }
+    start_echo_servers(&builder.lab)?;
+    let (scene, old) = start(builder, agents())?;
+    let stream = scene.lab.client()?.ns.run(|| TcpStream::connect((VIP4, 80)))??;
+    echo(&stream)?;
+    let client = thread::spawn(move || -> Result<()> {
+        loop {
+            echo(&stream)?;
+            thread::sleep(Duration::from_millis(20));
+        }
+    });
+    let (lab, target) = (&scene.lab, &scene.lab.nodes[1 - old].name);
+    let refused = Baton::move_group(lab, &lab.nodes[old], GROUP, target, &["--no-drain"]).err();
+    let refused = format!("{:#}", refused.context("the move has reported success")?);
+    ensure!(refused.contains("uRPF"), "{refused}");
+    let error = client.join().expect("the client does not panic").expect_err("the client never ends by itself");
+    ensure!(error.downcast_ref::<io::Error>().map(io::Error::kind) == Some(io::ErrorKind::ConnectionReset), "{error}");
+    wait_for_other(&scene, old, &[]).map(drop)
 }

@@ -17,6 +17,8 @@ const RECENT: Duration = Duration::from_millis(1_500);
 const CURRENT: Duration = Duration::from_millis(400);
 /// A client's packet counts as evidence for this long.
 const CLIENT_MEMORY: Duration = Duration::from_secs(10);
+/// A VIP is busy once traffic has been present for this long.
+const BUSY_AFTER: Duration = Duration::from_secs(2);
 /// How long a provider's network or a switch may take to follow a new owner.
 const PROVIDER_CONFIRM_TIME: Duration = Duration::from_secs(15);
 const ETHERNET_CONFIRM_TIME: Duration = Duration::from_secs(2);
@@ -29,6 +31,8 @@ pub(super) enum Delivery<'a> {
     Misdirected,
     /// The provider's network has had its time, and pings are answered that never reach this node.
     AnsweredElsewhere,
+    /// The provider's network has had its time, and none of the previous owner's traffic has followed.
+    LeftBehind,
     /// Probes fail for this reason, and the gate confirms that the traffic has stopped.
     Lost(&'a str),
     /// Probes fail for this reason, but the gate does not confirm it.
@@ -54,6 +58,12 @@ pub(super) struct DeliveryWatch {
     forwarded_at: Option<Instant>,
     /// When the last client's packet arrived to which this node replied.
     answered_at: Option<Instant>,
+    /// Since when clients' packets have arrived without a pause.
+    present_since: Instant,
+    /// Whether a member may be the sender of the pings that arrive. It may not ping the next owner.
+    pub has_member_pings: bool,
+    /// Whether the previous owner was busy.
+    pub expects_clients: bool,
 }
 
 /// Returns how long the network may take to follow a new owner.
@@ -75,7 +85,15 @@ fn is_recent(now: Instant, at: Option<Instant>) -> bool {
 
 impl DeliveryWatch {
     pub fn new(now: Instant) -> Self {
-        Self { announced_at: now, traffic: None, forwarded_at: None, answered_at: None }
+        Self {
+            announced_at: now,
+            traffic: None,
+            forwarded_at: None,
+            answered_at: None,
+            present_since: now,
+            has_member_pings: true,
+            expects_clients: false,
+        }
     }
 
     /// Gives the network its full [`confirm_time`] again.
@@ -86,6 +104,9 @@ impl DeliveryWatch {
     pub fn observe(&mut self, now: Instant, traffic: Traffic) {
         if self.traffic.is_some_and(|before| before.forwarded != traffic.forwarded) {
             self.forwarded_at = Some(now);
+        }
+        if !is_recent(now, self.last_client_packet()) {
+            self.present_since = now;
         }
         if traffic.is_answered {
             self.answered_at = traffic.client_at;
@@ -99,6 +120,15 @@ impl DeliveryWatch {
             Some(at) if now < at + RECENT => Clients::ServedRecently,
             _ => Clients::Absent,
         }
+    }
+
+    pub fn is_busy(&self, now: Instant) -> bool {
+        is_recent(now, self.last_client_packet()) && now >= self.present_since + BUSY_AFTER
+    }
+
+    fn last_client_packet(&self) -> Option<Instant> {
+        let traffic = self.traffic?;
+        traffic.client_at.max(traffic.echo_at.filter(|_| !self.has_member_pings))
     }
 
     /// Whether packets arrive through the previous owner.
@@ -148,6 +178,9 @@ impl DeliveryWatch {
         let nothing_has_arrived = traffic.client_at.is_none() && traffic.echo_at.is_none();
         if !is_overdue && (probe.awaits_first || nothing_has_arrived) {
             return Delivery::Awaited;
+        }
+        if self.expects_clients && nothing_has_arrived && self.traffic.is_some() {
+            return Delivery::LeftBehind;
         }
         match traffic.client_at {
             Some(at) if now < at + CLIENT_MEMORY => Delivery::ClientsArrive,

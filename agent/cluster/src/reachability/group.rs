@@ -19,6 +19,9 @@ pub(super) const PROVIDER_TOLERANCE: Duration = Duration::from_secs(2);
 /// A node forgets its failed takeover after this long without a report of an unreachable owner.
 const FAILURE_MEMORY: Duration = Duration::from_secs(300);
 
+/// After this long without a busy owner, the clients may have given up.
+const BUSY_MEMORY: Duration = Duration::from_secs(60);
+
 /// The inputs of one assessment of a group.
 pub(super) struct Facts<'a> {
     pub now: Instant,
@@ -68,6 +71,8 @@ pub(super) struct GroupWatch {
     provider_access: ProviderAccess,
     provider_test: Query,
     failed_takeover: Option<FailedTakeover>,
+    /// When another node was last known to be a busy owner.
+    busy_at: Option<Instant>,
     /// The last epoch that was reported with [`Action::Uncontested`] or [`Action::ServedElsewhere`].
     settled: Option<Epoch>,
 }
@@ -114,12 +119,18 @@ impl GroupWatch {
             Role::Owner(ownership) if ownership.epoch == epoch => ownership,
             _ => Ownership::new(facts.now, epoch),
         };
+        if let Some(busy_at) = self.busy_at.take() {
+            ownership.delivery.expects_clients = facts.now < busy_at + BUSY_MEMORY;
+        }
         ownership.observe(host, facts, confirmation);
         self.role = Role::Owner(ownership);
     }
 
     fn observe_as_standby(&mut self, host: &dyn Host, facts: &Facts<'_>) {
         self.role = Role::Standby;
+        if let Some(evidence) = owners_evidence(host, facts.group).filter(|evidence| evidence.epoch.is_some()) {
+            self.busy_at = evidence.is_busy.then_some(facts.now);
+        }
         let Some(failed) = &mut self.failed_takeover else { return };
         if owners_evidence(host, facts.group).is_some_and(Evidence::is_unreachable) {
             // Otherwise the group would move back and forth between two nodes that both fail.
@@ -137,7 +148,10 @@ impl GroupWatch {
         match &self.role {
             Role::Standby => self.standby_verdict(facts),
             Role::Owner(ownership) => match ownership.verdict(facts, &self.sessions) {
-                Some(evidence) => Evidence { epoch: Some(ownership.epoch), ..evidence },
+                Some(evidence) => {
+                    let is_busy = facts.group.has_provider() && ownership.delivery.is_busy(facts.now);
+                    Evidence { epoch: Some(ownership.epoch), is_busy, ..evidence }
+                }
                 None => facts.link.clone(),
             },
         }

@@ -7,6 +7,7 @@ use super::{
     delivery::{Delivery, DeliveryWatch, confirm_time},
     group::{Facts, PROVIDER_TOLERANCE},
     host::{Announcement, Confirmation, GroupLayout, Host, RoutingFault},
+    probes::Pings,
     timers::Health,
 };
 use crate::{
@@ -68,6 +69,7 @@ impl Ownership {
             // The network cannot follow this owner yet.
             self.delivery.restart_wait(now);
         }
+        self.delivery.has_member_pings = facts.probe.pings != Pings::Unknown;
         if let Some(traffic) = host.traffic(&group.id, self.epoch) {
             self.delivery.observe(now, traffic);
         }
@@ -120,6 +122,11 @@ impl Ownership {
             Delivery::AnsweredElsewhere => Evidence::new(
                 Finding::NotDelivered,
                 "the provider reports the VIPs at this node, but another machine answers for them",
+            ),
+            Delivery::LeftBehind => Evidence::new(
+                Finding::NotDelivered,
+                "the provider reports the VIPs at this node, but no packet has arrived, although the previous owner \
+                 was busy",
             ),
             Delivery::Awaited => Evidence::new(Finding::Confirming, "waiting for the network to deliver the VIPs"),
             Delivery::Unknown => Evidence::new(

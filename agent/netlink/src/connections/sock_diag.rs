@@ -31,8 +31,11 @@ const RESET_MAX: usize = 512;
 /// The size of `struct inet_diag_msg`.
 const HEADER_BYTES: usize = 72;
 const INET_DIAG_INFO: u16 = 2;
-/// The offset of `tcpi_last_data_sent` in `struct tcp_info`.
+/// The offsets of fields in `struct tcp_info`.
+const RETRANSMITS: usize = 2;
+const UNACKED: usize = 24;
 const LAST_DATA_SENT: usize = 44;
+const LAST_ACK_RECEIVED: usize = 56;
 const INET_DIAG_SOCKOPT: u16 = 22;
 /// The bits `freebind` and `transparent` of that attribute, in either bit order.
 const FOREIGN_BIND: u8 = 0b0010_0100;
@@ -50,6 +53,17 @@ pub struct OpenConnection {
     pub has_unread_data: bool,
     /// The time since it last sent data, or since it was opened.
     pub silent_for: Duration,
+    pub replies: Replies,
+}
+
+/// What has become of the data that a connection has sent.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Replies {
+    pub are_acknowledged: bool,
+    /// How often in a row the oldest segment has timed out.
+    pub timeouts: u8,
+    /// The time since the last segment from the other end.
+    pub heard_ago: Duration,
 }
 
 /// A socket as listed by the kernel. IPv4-mapped addresses are converted to IPv4, except in `id`.
@@ -292,13 +306,18 @@ fn parse_open(payload: &[u8]) -> Option<OpenConnection> {
         return None;
     }
     let info = wire::attribute(payload, HEADER_BYTES, INET_DIAG_INFO)?;
-    let milliseconds = u32::from_ne_bytes(*info.get(LAST_DATA_SENT..)?.first_chunk()?);
+    let field = |offset: usize| Some(u32::from_ne_bytes(*info.get(offset..)?.first_chunk()?));
     Some(OpenConnection {
         local: socket_id.source_address.to_canonical(),
         remote: socket_id.destination_address.to_canonical(),
         inode,
         has_unread_data: recv_queue > 0,
-        silent_for: Duration::from_millis(milliseconds.into()),
+        silent_for: Duration::from_millis(field(LAST_DATA_SENT)?.into()),
+        replies: Replies {
+            are_acknowledged: field(UNACKED)? == 0,
+            timeouts: *info.get(RETRANSMITS)?,
+            heard_ago: Duration::from_millis(field(LAST_ACK_RECEIVED)?.into()),
+        },
     })
 }
 

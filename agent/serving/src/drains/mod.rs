@@ -8,6 +8,7 @@ mod census;
 mod local_clients;
 mod move_settings;
 mod progress;
+mod replies;
 mod routed_clients;
 mod stale;
 
@@ -33,6 +34,7 @@ pub use self::{
 use self::{
     local_clients::LocalClients,
     progress::{Counters, Progress},
+    replies::ReplyWatch,
 };
 use crate::node::NodeHandle;
 use baton_cluster::{
@@ -95,6 +97,7 @@ impl Drains {
         let (sender, tasks) = mpsc::channel();
         let mut worker = DrainWorker {
             kernel,
+            replies: ReplyWatch::new(node.clone(), config.this.name.to_string()),
             node,
             drains: BTreeMap::new(),
             announced: BTreeMap::new(),
@@ -166,23 +169,32 @@ struct DrainWorker {
     announced: BTreeMap<GroupId, Epoch>,
     local_clients: LocalClients,
     census: Census,
+    replies: ReplyWatch,
 }
 
 impl DrainWorker {
     fn run(&mut self, tasks: &Receiver<Task>) {
         let mut schedule = CheckSchedule::default();
         loop {
-            let task = schedule.next(tasks, !self.drains.is_empty() || self.local_clients.is_busy());
-            match task {
+            let is_busy = !self.drains.is_empty() || self.local_clients.is_busy() || self.replies.has_findings();
+            match schedule.next(tasks, is_busy) {
                 Ok(Task::Begin(drain, at)) => self.begin(drain, at),
                 Ok(Task::Announced(group, epoch)) => drop(self.announced.insert(group, epoch)),
                 Ok(Task::End(group)) => drop(self.drains.remove(&group)),
                 Ok(Task::LostGroup(lost)) => self.reset_stale_connections(&lost),
-                Ok(Task::Role(group, vips, role)) => self.local_clients.role_changed(group, vips, role),
+                Ok(Task::Role(group, vips, role)) => {
+                    if matches!(role, GateRole::Owner { .. } | GateRole::Receive { .. }) {
+                        self.replies.forget(&group);
+                    }
+                    self.local_clients.role_changed(group, vips, role);
+                }
                 Ok(Task::Flush(done)) => _ = done.send(()),
                 Err(RecvTimeoutError::Timeout) => {
                     self.check_drains(clock::now());
                     self.local_clients.check();
+                    // The finding comes one check before the end of its drain, so that `baton move` sees it first.
+                    let routed = self.drains.values().map(|(drain, _)| drain).filter(|it| it.awaits_announcement);
+                    self.replies.check(&routed.collect::<Vec<_>>());
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
             }
@@ -237,13 +249,16 @@ impl DrainWorker {
             let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
             let is_announced =
                 !drain.awaits_announcement || self.announced.get(group).is_some_and(|epoch| *epoch > drain.epoch);
-            if !progress.should_count(now, counters) || !(is_announced || progress.is_overdue(now)) {
+            let is_hopeless = is_announced && self.replies.is_hopeless(group);
+            if !(is_hopeless || progress.should_count(now, counters)) || !(is_announced || progress.is_overdue(now)) {
                 return true;
             }
             let counted = self.census.count(&drain.vips, since);
             progress.counted(self.census.listed.start, self.census.listed.end);
             let reset = match counted {
                 Ok(0) => 0,
+                // This node's resets would be dropped too. The new owner sends them when the drain has ended.
+                Ok(connections) if is_hopeless => connections as u64,
                 _ if !progress.is_overdue(now) => return true,
                 Ok(_) => reset(drain),
                 Err(error) => {

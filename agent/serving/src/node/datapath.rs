@@ -168,7 +168,7 @@ impl Datapath for KernelDatapath {
             ));
         }
         self.quality.update(clock::now(), &self.peers, links.backplane.len(), &self.tables, &self.heartbeats);
-        self.steers = links.steering.update(&self.tables, &self.heartbeats, &self.quality);
+        self.steers = links.steering.update(core, &self.tables, &self.heartbeats, &self.quality);
         Ok(())
     }
 

@@ -79,6 +79,7 @@ impl Dispatcher {
         transport: &ChannelTransport,
         updates: mpsc::Sender<Update>,
     ) -> Self {
+        parts.node.exchange.channel.get_or_init(|| Arc::downgrade(&transport.channel()));
         Self {
             inbox,
             received: None,

@@ -89,3 +89,36 @@ fn behind_a_provider_an_answered_ping_counts_only_if_the_gate_has_seen_it() {
     // The pings may arrive on an interface without the gate.
     assert_eq!(watch(Some(9_000), None).verdict(at(15_000), &group, &probe), Delivery::ClientsArrive);
 }
+
+#[test]
+fn the_traffic_of_a_busy_vip_must_follow_a_new_owner() {
+    let group = GroupLayout { provider_interval: Some(Duration::from_secs(10)), ..arp_group() };
+    let quiet = passed(Pings::Unknown);
+    let after_busy_owner = |client| DeliveryWatch { expects_clients: true, ..watch(client, None) };
+    assert_eq!(after_busy_owner(None).verdict(at(14_999), &group, &quiet), Delivery::Awaited);
+    assert_eq!(after_busy_owner(None).verdict(at(15_000), &group, &quiet), Delivery::LeftBehind);
+    assert_eq!(after_busy_owner(Some(5)).verdict(at(15_000), &group, &quiet), Delivery::Unknown);
+    assert_eq!(watch(None, None).verdict(at(15_000), &group, &quiet), Delivery::Unknown);
+}
+
+#[test]
+fn occasional_clients_do_not_make_a_vip_busy() {
+    for (interval, is_busy) in [(500, true), (2_000, false)] {
+        let mut watch = watch(None, None);
+        for now in (0..=10_000).step_by(250) {
+            watch.observe(at(now), Traffic { client_at: Some(at(now - now % interval)), ..Traffic::default() });
+        }
+        assert_eq!([10_000, 11_500].map(|now| watch.is_busy(at(now))), [is_busy, false]);
+    }
+}
+
+#[test]
+fn pings_make_a_vip_busy_only_if_no_member_can_have_sent_them() {
+    for has_member_pings in [false, true] {
+        let mut watch = DeliveryWatch { has_member_pings, ..watch(None, None) };
+        for now in (0..=3_000).step_by(250) {
+            watch.observe(at(now), Traffic { echo_at: Some(at(now)), ..Traffic::default() });
+        }
+        assert_eq!(watch.is_busy(at(3_000)), !has_member_pings);
+    }
+}

@@ -277,6 +277,14 @@ declare! {
                  config apply`.",
         ..Declaration::WARNING
     };
+    REPLIES_LOST = Declaration {
+        code: "replies_lost",
+        kind: ProblemKind::Announcement,
+        examples: &["the network has dropped the replies of lb1 since web left it"],
+        manual: "A switchover could not keep its connections, because a router or a cloud accepts packets from a VIP \
+                 only from its owner. Use loose uRPF, or disable the source check. The warning ends after 5 minutes.",
+        ..Declaration::WARNING
+    };
     ADDRESS_CONFLICT = Declaration {
         code: "address_conflict",
         kind: ProblemKind::Vip,
