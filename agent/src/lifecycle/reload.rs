@@ -34,6 +34,7 @@ use baton_restart_helper::{HelperIdentity, HelperProcess, HelperSettings};
 use baton_serving::{
     configuration::active::ConfigStore,
     fencing::network::Plan,
+    network::vip_lifetimes,
     node::{NodeHandle, Snapshot, in_time, settings},
 };
 use baton_telemetry::{
@@ -248,7 +249,13 @@ impl Reloader {
             // An arbiter has no lease to keep.
             return Ok(check_state(&snapshot).map(|_| (executable, None))?);
         }
-        if check_state(&snapshot)? == Handover::SameHelper {
+        let handover = check_state(&snapshot)?;
+        let running = self.store.config();
+        let extended = spawn_blocking(move || vip_lifetimes::extend_for_restart(&running, timeout)).await;
+        if let Ok(Err(error)) = extended {
+            warn!(%error, "cannot renew the VIPs; they end if the restart takes more than a few seconds");
+        }
+        if handover == Handover::SameHelper {
             return Ok((executable, None));
         }
         let settings = helper_settings(&snapshot, &self.kernel.tables(), timeout);

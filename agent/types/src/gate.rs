@@ -1,9 +1,20 @@
-//! What the core tells the gate.
+//! What the core tells the gate, and what ends a VIP without it.
+
+use std::time::Duration;
 
 use crate::{
     ids::{Incarnation, Nanos, VoterId},
     timing::majority,
 };
+
+const VIP_LIFETIME_MIN: Duration = Duration::from_secs(8);
+/// Renewing one of thousands of addresses takes up to a millisecond, so their lifetime grows with their number.
+const VIPS_PER_SECOND: usize = 8;
+
+/// Returns for how long the kernel keeps a VIP that the agent does not renew, in a cluster with this many.
+pub fn vip_lifetime(vips: usize) -> Duration {
+    Duration::from_secs((vips / VIPS_PER_SECOND) as u64).max(VIP_LIFETIME_MIN)
+}
 
 /// The voters whose acknowledgments count for this machine's lease, and the lease duration
 /// (docs/internals/safety.md, rules 1 and 9).

@@ -333,6 +333,7 @@ impl World {
         self.faults_ended = true;
         self.network.heal();
         self.repair_client_network();
+        self.repair_gate();
         self.network.conditions = Conditions::HEALTHY;
         self.network.channel_both_ways = false;
         self.racy = 0;

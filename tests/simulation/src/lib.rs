@@ -38,6 +38,7 @@ pub mod clock;
 mod commands;
 mod disk;
 mod faults;
+mod gate_failure;
 mod growth;
 pub mod kernel;
 mod lasting;

@@ -48,11 +48,13 @@ pub enum Mutation {
     CommitBeforeAlone,
     /// Event loop: an input is judged by the heartbeats of the last step, however old they are.
     StaleView,
+    /// Executor: the VIPs have no lifetime.
+    PermanentVips,
 }
 
 impl Mutation {
     /// The mutations outside the core, by name.
-    pub const KERNEL: [(&'static str, Self); 19] = [
+    pub const KERNEL: [(&'static str, Self); 20] = [
         ("skip_second_floor_check", Self::SkipSecondFloorCheck),
         ("plain_exchange", Self::PlainExchange),
         ("heartbeat_claims_applied", Self::HeartbeatClaimsApplied),
@@ -72,6 +74,7 @@ impl Mutation {
         ("overwrite_committed", Self::OverwriteCommitted),
         ("commit_before_alone", Self::CommitBeforeAlone),
         ("stale_view", Self::StaleView),
+        ("permanent_vips", Self::PermanentVips),
     ];
 
     pub fn named(name: &str) -> Option<Self> {

@@ -120,6 +120,7 @@ impl World {
             trace: Trace::new(trace),
             plan,
             mutation: options.mutation,
+            gate_failure: None,
             faults_ended: options.lasting,
             lasting: options.lasting.then(Default::default),
             raft_lease_ns,

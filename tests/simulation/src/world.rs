@@ -17,6 +17,7 @@ use super::{
     client_network::ClientNetwork,
     clock::Instant,
     faults::{FaultEnd, FaultPlan},
+    gate_failure::GateFailure,
     growth::ThirdMember,
     kernel::{Acknowledgement, Heartbeat, InFlight},
     machine::{Machine, Running},
@@ -183,6 +184,7 @@ pub struct World {
     pub third_member: Option<ThirdMember>,
     pub replacements: Option<Replacements>,
     pub slow_trial: Option<SlowTrial>,
+    pub gate_failure: Option<GateFailure>,
 }
 
 impl World {
@@ -229,6 +231,7 @@ impl World {
         self.checker.statistics.events += 1;
         self.dispatch(event);
         self.observe_named_risks();
+        self.observe_gate_failure();
         self.step_services();
         if self.checker.statistics.events > EVENTS_MAX {
             self.checker.record_stall(at, "the simulation does not terminate".to_owned());

@@ -140,8 +140,11 @@ macro_rules! mutations {
 
         #[test]
         fn every_mutation_has_its_test() {
-            // `regressions` has scenarios for the first three.
-            let tested = ["lengthen_unagreed", "commit_before_alone", "overwrite_committed", $(stringify!($name)),*];
+            // `regressions` has scenarios for the first four.
+            let tested = [
+                "lengthen_unagreed", "commit_before_alone", "overwrite_committed", "permanent_vips",
+                $(stringify!($name)),*
+            ];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {
                 assert!(tested.contains(name), "{name} has no test");
             }

@@ -2,6 +2,7 @@
 
 mod addresses;
 mod forwarding;
+mod lifetimes;
 mod machines;
 mod neighbors;
 mod support_matrix;

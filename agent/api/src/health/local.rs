@@ -137,7 +137,10 @@ pub fn vips(node: &str, group: &ServedGroup<'_>) -> Vec<Condition> {
             found.push(problem(&catalog::VIP_WITHHELD, cause).item(address).next(how_to_agree(node, others)));
         }
         if let Some(claim) = &vip.claimed_by {
-            let cause = format!("address conflict: MAC address {} also claims VIP {address}", claim.mac);
+            let mut cause = format!("address conflict: MAC address {} also claims VIP {address}", claim.mac);
+            if claim.is_previous_owner {
+                cause += "; it is the previous owner, and no gate blocks it";
+            }
             let next = "Find that machine and remove the address from it";
             found.push(problem(&catalog::ADDRESS_CONFLICT, cause).item(address).next(next));
         }

@@ -141,7 +141,8 @@ fn a_member_that_receives_the_findings_of_another_lists_the_same_problems() {
     let on_v1 = report(|r| {
         r.lease.enforced = false;
         r.voters[1].links[0].up = false;
-        r.groups[0].vips[0].claimed_by = Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1 });
+        r.groups[0].vips[0].claimed_by =
+            Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1, is_previous_owner: false });
     });
     let on_v2 = health(|r| {
         (r.node, r.voters[0].me, r.voters[1].me, r.groups[0].serving_here) = ("v2".into(), false, true, false);
@@ -252,7 +253,8 @@ fn a_failed_probe_and_an_address_conflict_are_reported() {
     assert_eq!(health(|r| r.groups[0].probe = seen(Vec::new())).level(), Level::Ok);
     let health = health(|r| {
         r.groups[0].probe = seen(vec!["192.0.2.10 does not respond".into()]);
-        r.groups[0].vips[0].claimed_by = Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1 });
+        r.groups[0].vips[0].claimed_by =
+            Some(AddressConflict { mac: "02:00:00:00:00:2a".into(), ago_ns: 1, is_previous_owner: false });
     });
     assert_eq!(health.groups[0].state, GroupState::Unreachable);
     let expected = [

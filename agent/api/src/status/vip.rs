@@ -34,6 +34,9 @@ pub struct AddressConflict {
     pub mac: String,
     /// The time since its last claim.
     pub ago_ns: Nanos,
+    /// Whether it had the VIP before this node.
+    #[serde(default)]
+    pub is_previous_owner: bool,
 }
 
 /// The result of another member's reachability probe of a group's VIPs.

@@ -3,8 +3,9 @@
 //! The agent gets groups that consist only of health checks. No part of it can then add an address,
 //! block a packet or run a resource, because none knows of one.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
+use baton_types::gate::vip_lifetime;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterConfig, Config, Group};
@@ -50,6 +51,12 @@ impl Config {
     /// Returns what the file specifies, including what a trial omits.
     pub fn as_written(&self) -> &ClusterConfig {
         self.after_cutover.as_deref().unwrap_or(&self.shared)
+    }
+
+    /// Returns for how long a VIP outlasts the agent. In a trial, it must stay for the other daemon.
+    pub fn vip_lifetime(&self) -> Option<Duration> {
+        let vips = self.shared.groups.values().map(|group| group.vips.len()).sum();
+        (!self.is_trial()).then(|| vip_lifetime(vips))
     }
 
     /// Omits everything that would affect the machine. The digest stays, so that members agree during a cutover.

@@ -33,6 +33,7 @@ declare! {
     // What keeps a serving node safe and reachable.
     COMPONENTS = essential("components", "reachability and scores");
     GATE_WATCH = essential("gate-watch", "testing the gate").may_block(120);
+    VIP_LIFETIMES = essential("vip-lifetimes", "renewing the VIPs").small();
     ISOLATOR = essential("isolator", "isolating guests and containers").small().may_block(120);
     ROUTE_GUARD = essential("route-guard", "keeping BGP routes");
     LIFECYCLE = essential("lifecycle", "signals and reloads").on("main").may_block(3_600);

@@ -65,6 +65,13 @@ impl Frame {
         }
     }
 
+    /// Addresses the frame to one machine.
+    #[must_use]
+    pub fn only_to(mut self, recipient: Mac) -> Self {
+        self.bytes[..6].copy_from_slice(&recipient.0);
+        self
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         self.bytes.get(..self.len).unwrap_or(&self.bytes)
     }

@@ -178,7 +178,10 @@ pub(super) fn is_checked(group: &LocalGroup, slot: &Slot) -> bool {
 }
 
 fn is_monitored(group: &LocalGroup, slot: &Slot) -> bool {
+    // The check would restore the VIPs that have ended because the core hangs.
+    let may_be_lost = slot.carries_addresses && !group.holds_lease();
     group.state.running.is_some()
+        && !may_be_lost
         && slot.interval_ns() > 0
         && matches!(slot.condition, Condition::Running | Condition::Failed(_))
         && !group.is_unmanaged(slot)

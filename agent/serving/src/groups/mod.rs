@@ -26,6 +26,7 @@ use crate::{
     configuration::active::ConfigStore,
     drains::{Drain, Drains},
     executor::{ClosedGate, DesiredState, Executor, ExecutorContext, Job, Report, Stack, Stage},
+    network::vip_lifetimes::VipLifetimes,
     node::Parts,
     peer_message::HandoverInbox,
     reachability,
@@ -98,6 +99,7 @@ impl Groups {
         let isolator = Isolator::start(&stacks, &adopted)?;
         let tables = kernel.tables();
         let is_in_cutover = Arc::clone(&parts.may_return_groups);
+        VipLifetimes { store: parts.store.clone(), tables: kernel.tables(), node: node.clone() }.start()?;
         let context = ExecutorContext {
             adopted,
             reports: Arc::new(move |report| node.report(report)),

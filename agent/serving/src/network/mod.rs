@@ -13,6 +13,7 @@ pub mod route_guard;
 pub mod slots;
 pub mod state;
 pub mod steering;
+pub mod vip_lifetimes;
 
 use baton_backplane::signature::Signer;
 use baton_config::Config;

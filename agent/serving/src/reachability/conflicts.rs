@@ -13,7 +13,6 @@ use crate::{
 use baton_api::status::AddressConflict;
 use baton_cluster::ids::{GroupId, MILLISECOND, Nanos};
 use baton_host::repeats::LogThrottle;
-use baton_netlink::link::Mac;
 use baton_node::GroupEvent;
 use baton_telemetry::{mark::Mark, outage::ServiceState};
 
@@ -22,8 +21,8 @@ const SHOWN_FOR: Nanos = 60_000 * MILLISECOND;
 
 #[derive(Debug, Default)]
 pub struct Conflicts {
-    /// When each VIP was last claimed, and by which MAC address.
-    claims: BTreeMap<IpAddr, (Nanos, Mac)>,
+    /// When each VIP was last claimed, and how.
+    claims: BTreeMap<IpAddr, (Nanos, VipConflict)>,
     counts: BTreeMap<GroupId, u64>,
     throttle: LogThrottle,
 }
@@ -36,8 +35,11 @@ impl Conflicts {
 
     /// Returns the last claim of each VIP that another machine has claimed recently.
     pub fn recent(&self, now: Nanos) -> BTreeMap<IpAddr, AddressConflict> {
-        let claim =
-            |(at, mac): &(Nanos, Mac)| AddressConflict { mac: mac.to_string(), ago_ns: now.saturating_sub(*at) };
+        let claim = |(at, conflict): &(Nanos, VipConflict)| AddressConflict {
+            mac: conflict.mac.to_string(),
+            ago_ns: now.saturating_sub(*at),
+            is_previous_owner: conflict.is_previous_owner,
+        };
         let claims = self.claims.iter().map(|(vip, last)| (*vip, claim(last)));
         claims.filter(|(_, claim)| claim.ago_ns < SHOWN_FOR).collect()
     }
@@ -46,13 +48,13 @@ impl Conflicts {
 impl Component for Conflicts {
     fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         let Event::VipConflict(conflict) = event else { return };
-        let (VipConflict { group, epoch, address, mac, times, release }, now) = (conflict.clone(), context.now);
+        let (VipConflict { group, epoch, address, mac, times, release, .. }, now) = (conflict.clone(), context.now);
         let snapshot = context.snapshot;
         if snapshot.active.withheld.has(&address) {
             return;
         }
         self.claims.retain(|_, (at, _)| now.saturating_sub(*at) < SHOWN_FOR);
-        self.claims.insert(address, (now, mac));
+        self.claims.insert(address, (now, conflict.clone()));
         *self.counts.entry(group.clone()).or_default() += times;
         if self.throttle.is_due(now, format!("{address} {mac}")) {
             error!(%group, %address, %mac, count = times, "VIP conflict; find the machine with this MAC address");
@@ -72,6 +74,7 @@ mod tests {
     use super::*;
     use crate::components::testing::{A, B, Fixture, VIP, cluster, web};
     use baton_cluster::entry::{AdminFlag, Entry, Scope};
+    use baton_netlink::link::Mac;
 
     /// Returns a conflict in epoch 1 that was seen twice.
     fn conflict(release: bool) -> Event {
@@ -80,6 +83,7 @@ mod tests {
             epoch: 1,
             address: VIP,
             mac: Mac([2, 0, 0, 0, 0, 9]),
+            is_previous_owner: false,
             times: 2,
             release,
         })

@@ -19,6 +19,7 @@ use std::{
 };
 
 use rustix::event::{EventfdFlags, eventfd};
+use tracing::debug;
 
 use self::{
     interfaces::{ClientInterface, VipLocation, locate_vips, open_interfaces, refers_to_vip},
@@ -54,6 +55,8 @@ pub struct VipConflict {
     pub address: IpAddr,
     /// The MAC address of the other machine.
     pub mac: Mac,
+    /// Whether that machine had the VIP before this node.
+    pub is_previous_owner: bool,
     /// The number of claims since the last report.
     pub times: u64,
     /// Whether the group must be released.
@@ -128,13 +131,15 @@ impl Worker {
     fn run(&mut self, stop: &OwnedFd) {
         while rustix::io::read(stop, &mut [0; 8]).is_err() {
             let listeners = self.interfaces.iter().flat_map(|interface| &interface.listeners).map(AsFd::as_fd);
-            let due = self.conflicts.values().filter_map(|conflict| conflict.pending_defense).map(|(_, due)| due).min();
+            let defenses = self.conflicts.values().filter_map(|conflict| conflict.pending_defense).map(|(_, due)| due);
+            let due = defenses.chain(self.predecessors.deadline()).min();
             let timeout = due.map(|due| Duration::from_nanos(due.saturating_sub(clock::now())));
             descriptors::wait_until_readable(listeners.chain([stop.as_fd()]), timeout);
             if self.receive() {
                 std::thread::sleep(FLOOD_PAUSE);
             }
             self.defend();
+            self.ask_previous_owner();
         }
         workers::dismiss();
     }
@@ -205,7 +210,9 @@ impl Worker {
             conflict.logged_at = Some(now);
             let times = std::mem::take(&mut conflict.times);
             let (address, mac) = (claim.address, claim.mac);
-            let vip_conflict = VipConflict { group: location.group.clone(), epoch, address, mac, times, release };
+            let group = location.group.clone();
+            let is_previous_owner = !ours && self.predecessors.contains(address, mac);
+            let vip_conflict = VipConflict { group, epoch, address, mac, is_previous_owner, times, release };
             self.node.emit(Event::VipConflict(vip_conflict));
         }
     }
@@ -228,6 +235,23 @@ impl Worker {
                 interface.mac,
                 sysctl::is_ipv6_router(&interface.name),
             )]);
+        }
+    }
+
+    /// An answer arrives like any other claim.
+    fn ask_previous_owner(&mut self) {
+        let now = clock::now();
+        let is_served = |vip| {
+            // A frame to a virtual MAC address would come to this node.
+            let location = self.locations.get(&vip).filter(|location| location.virtual_mac.is_none());
+            location.is_some_and(|it| self.tables.gates().state(it.slot).1 == GateRole::Owner { steer: None })
+        };
+        if let Some((vip, mac)) = self.predecessors.take_question(now, is_served)
+            && let Some(location) = self.locations.get(&vip)
+            && let Some(interface) = self.interfaces.iter().find(|interface| interface.device == location.device)
+            && let Err(error) = interface.ask(vip, mac)
+        {
+            debug!(%vip, %error, "cannot ask the previous owner");
         }
     }
 

@@ -108,6 +108,7 @@ impl Cluster {
             third_member: is_growing.then(|| ThirdMember::permanent(seed)),
             replacements: None,
             slow_trial: None,
+            gate_failure: None,
         }
     }
 }

@@ -102,6 +102,23 @@ impl Script {
         self.world.crash_and_restart_agent(World::position(id), 0);
     }
 
+    /// Makes a node's gate pass everything.
+    pub fn fail_gate(&mut self, id: VoterId) {
+        self.trace_fault(id, || "! gate fails".to_owned());
+        self.world.fail_gate(World::position(id));
+    }
+
+    pub fn kill_agent(&mut self, id: VoterId) {
+        self.trace_fault(id, || "! agent crashes".to_owned());
+        self.world.crash_agent(World::position(id));
+    }
+
+    /// Stops an agent's core thread, but not its other threads.
+    pub fn hang_core(&mut self, id: VoterId) {
+        self.trace_fault(id, || "! core thread hangs".to_owned());
+        self.world.machines[World::position(id)].hung = true;
+    }
+
     /// Crashes a machine, which loses all pending writes. It stays off until the scenario boots it
     /// or its peer powers it on.
     pub fn crash(&mut self, id: VoterId) {

@@ -3,6 +3,7 @@
 //! Each scenario builds its critical state and returns. The simulation then ends all faults and
 //! checks that the cluster recovers.
 
+mod gate;
 mod growth;
 mod network;
 mod pair;

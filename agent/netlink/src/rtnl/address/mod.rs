@@ -20,9 +20,10 @@
 //! of a subnet makes the kernel walk all the others, which takes 15 s for 2,000 addresses.
 
 mod blocks;
+mod renewal;
 mod set;
 
-use std::{collections::BTreeSet, net::IpAddr, sync::Arc};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use netlink_packet_route::{
     AddressFamily,
@@ -32,6 +33,7 @@ use rustix::io::Errno;
 
 use crate::{NetlinkError, RequestSocket, route::Route, transport::wire};
 
+pub use renewal::Renewals;
 pub use set::{AddressSet, Outcome};
 
 /// The size of `struct ifaddrmsg`.
@@ -58,6 +60,8 @@ pub struct Address {
     /// Whether source address selection may choose the address. If false, an IPv6 address is
     /// deprecated (RFC 4862, 5.5.4).
     pub preferred: bool,
+    /// After this time, the kernel removes the address unless [`Renewals`] has renewed it.
+    pub lifetime: Option<Duration>,
 }
 
 /// The scope of an address (RT_SCOPE_*).
@@ -108,6 +112,7 @@ impl Address {
             scope: Scope::Universe,
             prefix_route: false,
             preferred: true,
+            lifetime: None,
         }
     }
 
@@ -150,12 +155,8 @@ impl Address {
         if let (Some(label), IpAddr::V4(_)) = (&self.label, self.ip) {
             message.attributes.push(AddressAttribute::Label(label.clone()));
         }
-        if !self.preferred {
-            let mut life = CacheInfo::default();
-            life.ifa_preferred = 0;
-            life.ifa_valid = INFINITE_LIFETIME;
-            message.attributes.push(AddressAttribute::CacheInfo(life));
-        }
+        let valid = seconds(self.lifetime);
+        message.attributes.push(lifetimes(valid, if self.preferred { valid } else { 0 }));
         message
     }
 
@@ -167,6 +168,17 @@ impl Address {
             IpAddr::V4(_) => None,
         }
     }
+}
+
+fn seconds(lifetime: Option<Duration>) -> u32 {
+    lifetime.and_then(|lifetime| lifetime.as_secs().try_into().ok()).unwrap_or(INFINITE_LIFETIME)
+}
+
+fn lifetimes(valid: u32, preferred: u32) -> AddressAttribute {
+    let mut lifetimes = CacheInfo::default();
+    lifetimes.ifa_valid = valid;
+    lifetimes.ifa_preferred = preferred;
+    AddressAttribute::CacheInfo(lifetimes)
 }
 
 /// An address as reported by the kernel.
@@ -225,7 +237,7 @@ pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<Assig
     dump(socket, index, &|_| true)
 }
 
-/// Returns the addresses with a limited lifetime, which come from DHCP or from router advertisements.
+/// Returns the addresses with a limited lifetime, such as those from DHCP or from router advertisements.
 pub fn leased(socket: &mut RequestSocket) -> Result<Vec<IpAddr>, NetlinkError> {
     let mut messages = socket.dump("addresses", |handle| handle.address().get().execute())?;
     messages.retain(|message| u32::from(message.header.flags.bits()) & AddressFlags::Permanent.bits() == 0);
@@ -238,14 +250,14 @@ pub fn find(
     index: u32,
     wanted: &BTreeSet<IpAddr>,
 ) -> Result<BTreeSet<AssignedAddress>, NetlinkError> {
-    let is_wanted = |payload: &[u8]| {
-        let attribute = |kind| wire::attribute(payload, HEADER_LEN, kind);
-        let bytes = attribute(libc::IFA_LOCAL).or_else(|| attribute(libc::IFA_ADDRESS)).unwrap_or_default();
-        let ip =
-            <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-        ip.is_ok_and(|ip| wanted.contains(&ip))
-    };
-    Ok(dump(socket, index, &is_wanted)?.into_iter().collect())
+    Ok(dump(socket, index, &|payload| is_among(payload, wanted))?.into_iter().collect())
+}
+
+fn is_among(payload: &[u8], wanted: &BTreeSet<IpAddr>) -> bool {
+    let attribute = |kind| wire::attribute(payload, HEADER_LEN, kind);
+    let bytes = attribute(libc::IFA_LOCAL).or_else(|| attribute(libc::IFA_ADDRESS)).unwrap_or_default();
+    let ip = <[u8; 4]>::try_from(bytes).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+    ip.is_ok_and(|ip| wanted.contains(&ip))
 }
 
 fn dump(
@@ -253,18 +265,26 @@ fn dump(
     index: u32,
     is_wanted: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Vec<AssignedAddress>, NetlinkError> {
+    let messages = dump_messages(socket, index, is_wanted)?;
+    let addresses = messages.iter().filter_map(AssignedAddress::from_message);
+    Ok(addresses.filter(|address| index == 0 || address.index == index).collect())
+}
+
+fn dump_messages(
+    socket: &mut RequestSocket,
+    index: u32,
+    is_wanted: &dyn Fn(&[u8]) -> bool,
+) -> Result<Vec<AddressMessage>, NetlinkError> {
     let request = |handle: rtnetlink::Handle| {
         let mut request = handle.address().get();
         request.message_mut().header.index = index;
         request.execute()
     };
-    let messages = match socket.dump_filtered("addresses", request, is_wanted) {
+    match socket.dump_filtered("addresses", request, is_wanted) {
         // An interface that has been removed has no addresses.
-        Err(error) if error.errno() == Some(Errno::NODEV) => Vec::new(),
-        result => result?,
-    };
-    let addresses = messages.iter().filter_map(AssignedAddress::from_message);
-    Ok(addresses.filter(|address| index == 0 || address.index == index).collect())
+        Err(error) if error.errno() == Some(Errno::NODEV) => Ok(Vec::new()),
+        result => result,
+    }
 }
 
 #[cfg(test)]

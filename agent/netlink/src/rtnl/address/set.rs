@@ -1,13 +1,19 @@
 //! A set of addresses whose requests are encoded in advance and sent in as few system calls as
 //! possible.
 
-use std::ops::Range;
+use std::{ops::Range, sync::atomic::Ordering::SeqCst};
 
 use libc::{RTM_DELADDR, RTM_DELROUTE, RTM_NEWADDR, RTM_NEWROUTE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
+use netlink_packet_route::route::RouteAttribute;
 use rustix::io::Errno;
 
-use super::{Address, blocks::blocks};
+use super::{
+    Address,
+    blocks::blocks,
+    renewal::{ADDITIONS, deletions},
+    seconds,
+};
 use crate::{NetlinkError, RequestSocket, batch::Batch, route::Route};
 
 /// The result of a batch.
@@ -67,11 +73,15 @@ impl AddressSet {
             let message = address.message();
             set.add.push(RTM_NEWADDR, NLM_F_CREATE | NLM_F_EXCL, &message, tag);
             if let Some(route) = address.local_route() {
-                let message = route.message();
+                let mut message = route.message();
+                set.delete_ipv6_routes.push(RTM_DELROUTE, 0, &message, tag);
+                if address.lifetime.is_some() {
+                    // The kernel's own route has replaced this one by then, so it is never renewed.
+                    message.attributes.push(RouteAttribute::Expires(seconds(address.lifetime)));
+                }
                 // NLM_F_EXCL would refuse the route while another interface has the address, as
                 // when the old owner moves its VIPs to loopback during a switchover.
                 set.add_ipv6_routes.push(RTM_NEWROUTE, NLM_F_CREATE, &message, tag);
-                set.delete_ipv6_routes.push(RTM_DELROUTE, 0, &message, tag);
             }
         }
         set.route_starts.push(set.add_ipv6_routes.len());
@@ -101,6 +111,13 @@ impl AddressSet {
 
     /// Adds a range of the addresses, so that announcements can be interleaved.
     pub fn add_range(&mut self, socket: &mut RequestSocket, range: Range<usize>) -> Result<Outcome, NetlinkError> {
+        let outcome = self.add_with_routes(socket, range);
+        // A listing that has missed these addresses began before this.
+        ADDITIONS.fetch_add(1, SeqCst);
+        outcome
+    }
+
+    fn add_with_routes(&mut self, socket: &mut RequestSocket, range: Range<usize>) -> Result<Outcome, NetlinkError> {
         let routes = request_range(&self.route_starts, &range);
         let mut outcome = self.add_ipv6_route_range(socket, routes)?;
         // Count only the addresses as unchanged, not their routes.
@@ -151,6 +168,8 @@ impl AddressSet {
 
     /// Deletes a range of the addresses, in reverse order.
     pub fn delete_range(&mut self, socket: &mut RequestSocket, range: Range<usize>) -> Result<Outcome, NetlinkError> {
+        let mut deletions = deletions();
+        *deletions += 1;
         let routes = request_range(&self.route_starts, &range);
         let mut outcome =
             run(socket, &mut self.delete_ipv6_routes, routes, &self.addresses, "refuse packets to", is_not_found)?;

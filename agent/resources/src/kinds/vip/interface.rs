@@ -88,6 +88,7 @@ impl VipInterface {
             scope: spec.scope,
             prefix_route: false,
             preferred: spec.preferred,
+            lifetime: spec.lifetime,
         };
         self.specs.iter().map(address).collect()
     }

@@ -65,6 +65,7 @@ impl Loopback {
                 scope: Scope::Host,
                 prefix_route: false,
                 preferred: false,
+                lifetime: spec.lifetime,
             }
         };
         let (ipv4, ipv6): (Vec<_>, Vec<_>) = specs.map(address).partition(|address| address.ip.is_ipv4());

@@ -1,6 +1,6 @@
 //! Builds a group's VIP resource from the configuration.
 
-use std::{net::IpAddr, sync::Arc};
+use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use tracing::warn;
 
@@ -27,6 +27,8 @@ pub struct VipSpec {
     pub scope: Scope,
     /// Whether the kernel may select the address as a source.
     pub preferred: bool,
+    /// For how long the kernel keeps the address without a renewal.
+    pub lifetime: Option<Duration>,
 }
 
 impl VipSpec {
@@ -39,6 +41,7 @@ impl VipSpec {
             label: None,
             scope: Scope::Universe,
             preferred: false,
+            lifetime: None,
         }
     }
 }
@@ -66,6 +69,7 @@ fn prepare(context: &BuildContext<'_>) -> Result<Vip, NetlinkError> {
     let BuildContext { config, group, notifier, gated, withheld, .. } = *context;
     let node = config.this.id;
     let name = format!("{}/{ADDRESSES}", group.id);
+    let lifetime = config.vip_lifetime();
     let spec = |vip: &config::Vip| {
         let scope = match vip.scope {
             AddressScope::Global => Scope::Universe,
@@ -73,7 +77,7 @@ fn prepare(context: &BuildContext<'_>) -> Result<Vip, NetlinkError> {
             AddressScope::Host => Scope::Host,
         };
         let host = VipSpec::host(vip.address, vip.interface.get(&node)?);
-        Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, ..host })
+        Some(VipSpec { prefix: vip.prefix, label: vip.label.clone(), scope, lifetime, ..host })
     };
     let mut specs: Vec<VipSpec> =
         group.vips.iter().filter(|vip| !withheld.contains(&vip.address)).filter_map(spec).collect();

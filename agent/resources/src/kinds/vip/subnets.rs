@@ -63,8 +63,12 @@ impl Subnet {
     }
 
     fn twin(&self, index: u32) -> Result<AddressSet, NetlinkError> {
-        let VipSpec { ip, prefix, interface: device, .. } = &self.vip;
-        AddressSet::new(vec![Address { preferred: false, ..Address::vip(*ip, *prefix, device, index) }])
+        let VipSpec { ip, prefix, interface: device, lifetime, .. } = &self.vip;
+        AddressSet::new(vec![Address {
+            preferred: false,
+            lifetime: *lifetime,
+            ..Address::vip(*ip, *prefix, device, index)
+        }])
     }
 
     /// Whether the kernel would deliver directly to the VIP's neighbors. Several are tried, because

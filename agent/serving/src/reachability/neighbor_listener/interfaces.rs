@@ -8,10 +8,12 @@ use std::{
 use tracing::warn;
 
 use crate::configuration::active::ActiveConfig;
-use baton_cluster::ids::GroupId;
+use baton_cluster::{ids::GroupId, reachability::budget::Purpose};
 use baton_config::OnConflict;
 use baton_netlink::{
-    NetlinkError, RequestSocket,
+    NetlinkError, RequestSocket, address,
+    budgets::Port,
+    frame::Frame,
     link::{self, Mac},
     listener::{Family, Listener},
     packet::PacketSocket,
@@ -37,8 +39,23 @@ pub(super) struct ClientInterface {
     pub(super) name: String,
     pub(super) index: u32,
     pub(super) mac: Mac,
+    port: Port,
     pub(super) sender: PacketSocket,
     pub(super) listeners: Vec<Listener>,
+}
+
+impl ClientInterface {
+    /// Asks one machine whether it has a VIP. Nothing is sent without an own address or beyond the ARP budget.
+    pub(super) fn ask(&self, vip: IpAddr, recipient: Mac) -> Result<(), NetlinkError> {
+        let assigned = address::list_in_order(&mut RequestSocket::open()?, self.index)?;
+        let mut own = assigned.iter().filter(|address| address.is_machine_address());
+        if let Some(frame) = own.find_map(|own| Frame::probe(vip, self.mac, own.ip))
+            && (vip.is_ipv6() || self.port.with_budget(|now, budget| budget.spend(now, Purpose::Optional)).is_ok())
+        {
+            self.sender.send(&[frame.only_to(recipient)]);
+        }
+        Ok(())
+    }
 }
 
 /// Returns whether an address on an interface is the VIP. A link-local address is a different
@@ -67,6 +84,7 @@ pub(super) fn open_interfaces(locations: &HashMap<IpAddr, VipLocation>) -> Vec<C
         }
         Ok(ClientInterface {
             device: device.to_owned(),
+            port: Port::of(&found),
             name: found.name,
             index: found.index,
             mac,
