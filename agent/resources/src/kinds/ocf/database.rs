@@ -203,16 +203,20 @@ impl Managed {
             if !server.query().await?.is_primary {
                 return Err(roles::PASSIVE.to_owned());
             }
-            server.mark_serving(own.durability).await
+            Ok(())
         };
-        finish.await.map_err(|cause| ocf.database_error(promote, cause))
+        finish.await.map_err(|cause| ocf.database_error(promote, cause))?;
+        if let Err(error) = server.mark_serving(own.durability).await {
+            warn!(resource = ocf.label, error, "a restarted agent will have to log in to adopt this primary");
+        }
+        Ok(())
     }
 
     pub async fn demote(&self, ocf: &mut Ocf) -> Result<(), ResourceError> {
         let handed_to = ocf.handed_to.take();
         let Self { replicas, server } = self;
         ocf.login_warning = None;
-        server.unmark_serving().map_err(|cause| ocf.database_error(Operation::Demote, cause))?;
+        let unmarked = server.unmark_serving();
         if server.process().await.is_none() || server.has_shut_down().await {
             return Ok(());
         }
@@ -239,6 +243,13 @@ impl Managed {
             && !replicas.is_current_replica().await
         {
             warn!(resource = ocf.label, error, "the primary did not step down; killing it");
+            server.kill().await.map_err(failed)?;
+        }
+        // The mark ends with the process. The next agent must not take a replica for the primary.
+        if let Err(error) = unmarked
+            && server.marked_as_serving().await.is_some()
+        {
+            warn!(resource = ocf.label, error, "the server is still marked as the primary; killing it");
             server.kill().await.map_err(failed)?;
         }
         Ok(())
