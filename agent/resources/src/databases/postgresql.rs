@@ -322,7 +322,12 @@ impl Database for PostgreSql {
     }
 
     async fn checkpoint(&self) -> Outcome {
-        self.log_in().await?.execute("CHECKPOINT").await?;
+        match self.log_in().await {
+            Ok(mut connection) => connection.execute("CHECKPOINT").await?,
+            // The server is full. The audit can wait, but the queries of the control session cannot.
+            Err(QueryError::Denied(_)) => self.sessions.audit.execute(self, "CHECKPOINT").await?,
+            Err(error) => return Err(error.into()),
+        };
         Ok(())
     }
 
