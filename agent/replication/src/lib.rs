@@ -113,6 +113,8 @@ pub struct Instance {
     pub meets_assumptions: bool,
     /// The settings that a failover should not change.
     pub settings: BTreeMap<String, String>,
+    /// Checksums of the scheduled jobs that are enabled. A replica cannot see that in its own data.
+    pub enabled_jobs: BTreeSet<u64>,
 }
 
 /// Which confirmed writes survive a crash of the server.

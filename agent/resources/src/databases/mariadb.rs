@@ -4,6 +4,7 @@
 mod audit;
 mod backup;
 mod client;
+mod events;
 mod gtid;
 
 use std::path::{Path, PathBuf};
@@ -53,6 +54,7 @@ pub struct MariaDb {
     spec: Ocf,
     client: PathBuf,
     sessions: Sessions,
+    inheritance: events::Inheritance,
 }
 
 impl MariaDb {
@@ -60,7 +62,14 @@ impl MariaDb {
     pub(super) fn of(info: &ResourceInfo, spec: &Ocf, sessions: Sessions) -> Option<Self> {
         let name = spec.parameter("client_binary", "mysql");
         let client = PATH.split(':').find_map(|dir| Path::new(dir).join(name).canonicalize().ok())?;
-        client.ends_with("mariadb").then(|| Self { info: info.clone(), spec: spec.clone(), client, sessions })
+        let inheritance = events::Inheritance::default();
+        client.ends_with("mariadb").then(|| Self {
+            info: info.clone(),
+            spec: spec.clone(),
+            client,
+            sessions,
+            inheritance,
+        })
     }
 
     fn data_dir(&self) -> &Path {
@@ -193,8 +202,12 @@ impl Database for MariaDb {
         let lists = ["logged", "replicated", "Gtid_IO_Pos"].map(|name| status.text(name));
         let history = gtids(&lists[..2]);
         let tips = newest(&history);
+        let is_primary = matches!(status.text("is_read_only"), "0" | "OFF");
+        // A login without this privilege loses only the events, which the audit reports.
+        let enabled_jobs = if is_primary { self.enabled_events().await.ok() } else { None };
         Ok(Instance {
-            is_primary: matches!(status.text("is_read_only"), "0" | "OFF"),
+            is_primary,
+            enabled_jobs: enabled_jobs.unwrap_or_default(),
             is_following: status.text("Slave_IO_Running") == "Yes"
                 && status.text("Slave_SQL_Running") == "Yes"
                 && status.text("Using_Gtid") != "No",
@@ -229,6 +242,10 @@ impl Database for MariaDb {
 
     async fn audit_settings(&self, own: &Instance) -> Outcome<Audit> {
         audit::settings(self, own).await
+    }
+
+    fn note_primary(&self, primary: &Instance) {
+        self.inheritance.checksums().clone_from(&primary.enabled_jobs);
     }
 
     async fn audit_contents(&self, own: &Instance) -> Outcome<Audit> {
@@ -272,6 +289,9 @@ impl Database for MariaDb {
         if tools::exists(self.paused_scheduler()).await {
             self.sql("SET GLOBAL event_scheduler = ON").await?;
             tools::remove(&self.paused_scheduler()).await?;
+        }
+        if let Err(error) = self.inherit_events().await {
+            tracing::warn!(resource = self.info.name(), error, "cannot enable a scheduled event");
         }
         Ok(())
     }

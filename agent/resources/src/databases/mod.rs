@@ -77,6 +77,9 @@ pub trait Database: fmt::Debug + Send + Sync {
         own.note_changes(&audit::changes(primary, &own.settings));
     }
 
+    /// Receives the state of the primary, each time that this node has asked for it.
+    fn note_primary(&self, _primary: &Instance) {}
+
     /// Checks what needs further connections, or takes longer in a large database.
     async fn audit_contents(&self, _own: &Instance) -> Outcome<Audit> {
         Ok(Audit::default())

@@ -313,6 +313,7 @@ impl Replicas {
         match self.observe(node, false).await {
             Some(found) if found.is_primary && found.is_intact(true) => {
                 self.was_primary_safe.store(found.meets_assumptions, Ordering::Relaxed);
+                self.server.iter().for_each(|server| server.note_primary(&found));
                 Ok(Some((node, found)))
             }
             _ => Ok(None),

@@ -60,13 +60,24 @@ fn mariadb_runs_events_only_on_the_primary() -> Result<()> {
     varied(Engine::MariaDb, &Variation { commands, ..Variation::default() }, |site, primary| {
         site.sql(
             primary,
-            "CREATE TABLE ticks (n int); CREATE EVENT tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO ticks VALUES (1)",
+            "CREATE TABLE ticks (n int); CREATE USER jobs@localhost; GRANT ALL ON app.* TO jobs@localhost; \
+             CREATE DEFINER = jobs@localhost EVENT tick ON SCHEDULE EVERY 1 SECOND DO INSERT INTO ticks VALUES (1); \
+             CREATE EVENT wipe ON SCHEDULE EVERY 1 SECOND DISABLE DO DELETE FROM ticks",
         )?;
-        wait_for_status(site, 1 - primary, "stops the scheduled events: app.tick")?;
-        survive(site, &[Fault::Move])?;
-        let scheduler = "SELECT @@event_scheduler";
-        ensure!(site.sql(primary, scheduler)? == "OFF" && site.sql(1 - primary, scheduler)? == "ON");
-        wait_for_status(site, primary, "has stopped the scheduled events: app.tick")
+        for (old, new) in [(primary, 1 - primary), (1 - primary, primary)] {
+            std::thread::sleep(std::time::Duration::from_secs(5));
+            survive(site, &[Fault::Move])?;
+            let scheduler = "SELECT @@event_scheduler";
+            ensure!(site.sql(old, scheduler)? == "OFF" && site.sql(new, scheduler)? == "ON");
+            let enabled =
+                site.sql(new, "SELECT CONCAT(name, ' ', definer) FROM mysql.event WHERE status = 'ENABLED'")?;
+            ensure!(enabled == "tick jobs@localhost", "{enabled}");
+            let count = || site.sql(new, "SELECT COUNT(*) FROM ticks");
+            let before = count()?;
+            let limit = std::time::Duration::from_secs(30);
+            baton_lab::wait::until(limit, "the event to run", || Ok(count()? != before))?;
+        }
+        Ok(())
     })
 }
 

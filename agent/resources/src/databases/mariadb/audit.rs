@@ -46,8 +46,7 @@ const CONTENTS: &str = r"SELECT COALESCE(GROUP_CONCAT(IF(engine = 'MEMORY', name
     COALESCE(GROUP_CONCAT(IF(engine IN ('MyISAM', 'Aria', 'CSV'), name, NULL) SEPARATOR ', '), '') AS fragile
     FROM (SELECT engine, REPLACE(CONCAT(table_schema, '.', table_name), '\n', ' ') AS name FROM information_schema.tables
     WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')) AS found;
-    SELECT COALESCE(GROUP_CONCAT(IF(status = 'ENABLED', name, NULL) SEPARATOR ', '), '') AS enabled,
-    COALESCE(GROUP_CONCAT(IF(status = 'SLAVESIDE_DISABLED', name, NULL) SEPARATOR ', '), '') AS inherited
+    SELECT COALESCE(GROUP_CONCAT(IF(status = 'SLAVESIDE_DISABLED', name, NULL) SEPARATOR ', '), '') AS inherited
     FROM (SELECT status, REPLACE(CONCAT(db, '.', name), '\n', ' ') AS name FROM mysql.event) AS found";
 
 pub(super) async fn settings(server: &MariaDb, own: &Instance) -> Outcome<Audit> {
@@ -126,13 +125,11 @@ pub(super) async fn contents(server: &MariaDb, own: &Instance) -> Outcome<Audit>
             found.text("fragile"),
             convert,
         );
-        let enable = "Run `ALTER EVENT NAME ENABLE` on the new primary";
-        audit.side_effect("events", "a move or failover stops the scheduled events", found.text("enabled"), enable);
         audit.side_effect(
             "stopped_events",
-            "a move or failover has stopped the scheduled events",
+            "the replication has left these scheduled events disabled",
             found.text("inherited"),
-            enable,
+            "Run `ALTER EVENT NAME ENABLE` or `ALTER EVENT NAME DISABLE` on the primary",
         );
     } else if own.is_following {
         let status = server.status().await?;
