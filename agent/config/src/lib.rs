@@ -33,7 +33,7 @@ pub use self::{
         bgp::{BgpSettings, RoutingDaemon},
         fence_device::{FenceDevice, Secret},
         local_section::with_local_section,
-        mail::{Mail, MailEncryption, MailLogin},
+        mail::{Mail, MailEncryption, MailLogin, Mailbox},
         pair_fencing::PairFencing,
         voters::LINKS_MAX,
     },

@@ -126,7 +126,7 @@ pub async fn test(config: &Config) -> Vec<AlertTest> {
     let fired = [Fired { alert, since_ns: clock::wall(), occurrence: None }];
     let message = Message { cluster, node, firing: &fired, new: &fired, resolved: &[], lifetime: TEST_LIFETIME };
     let send = async |alert: &baton_config::Alert| {
-        let error = Receiver::new(config, alert, "alert-test").send(&message).await.err();
+        let error = Receiver::new(config, alert, "alert-test").send(&message).await.unwrap_or_else(Some);
         AlertTest { receiver: alert.receiver.describe(), error }
     };
     let tests: Vec<_> = config.this.alerts.iter().chain(&config.shared.alerts).map(send).collect();

@@ -84,3 +84,50 @@ fn a_failover_is_reported_once_by_mail_and_by_chat() -> Result<()> {
     ensure!(!visible.contains(PASSWORD) && !visible.contains("TOKEN"));
     Ok(())
 }
+
+/// Refuses a short name in the greeting, and an unknown recipient.
+const STRICT_RELAY: &str = r#"
+import aiosmtpd.controller, ssl, time
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain("relay.pem", "relay.key")
+class Mail:
+    async def handle_RCPT(self, server, session, envelope, address, options):
+        if "." not in session.host_name: return "504 5.5.2 need a full host name"
+        if address.startswith("gone@"): return "550 5.1.1 no such user"
+        envelope.rcpt_tos.append(address)
+        return "250 OK"
+    async def handle_DATA(self, server, session, envelope):
+        print("mail:", *envelope.rcpt_tos)
+        return "250 OK"
+aiosmtpd.controller.Controller(Mail(), "192.0.2.31", 465, server_hostname="mail", ready_timeout=60, ssl_context=tls).start()
+print("listening")
+time.sleep(3600)
+"#;
+
+#[test]
+fn a_strict_relay_with_its_own_certificate_delivers_to_the_recipients_that_it_knows() -> Result<()> {
+    let site = Site::in_trial("relay", "nopreempt")?;
+    let dir = site.scene.lab.dir();
+    let certificates = "for name in relay other; do openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 \
+                        -nodes -subj /CN=$name -keyout $name.key -out $name.pem; done";
+    ensure!(Command::new("sh").args(["-ec", certificates]).current_dir(dir.path()).output()?.status.success());
+    let mut python = Command::new("/usr/bin/python3");
+    python.args(["-uc", STRICT_RELAY]).current_dir(dir.path());
+    let relay = Proc::spawn(dir, &site.scene.client()?, "relay", python)?;
+    wait::until(TIMEOUT, "the relay", || Ok(relay.output().contains("listening"))).with_context(|| relay.output())?;
+    let trust = |name: &str| {
+        let certificate = fs::read(dir.path().join(name))?;
+        NODES.iter().try_for_each(|node| site.members[*node].write("/etc/baton/relay.pem", 0o644, &certificate))
+    };
+    trust("other.pem")?;
+    site.append(
+        "[[alert]]\nmail_to = ['gone@example.com', 'On call <ops@example.com>', 'root']\nmail_from = 'root'\n\
+         smtp_server = '192.0.2.31:465'\nca_file = '/etc/baton/relay.pem'\n",
+    )?;
+    site.expect("lb1", "baton alert test", 1, "certificate")?;
+    ensure!(!relay.output().contains("mail:"), "{}", relay.output());
+    trust("relay.pem")?;
+    site.expect("lb1", "baton alert test", 1, "the server refuses gone@example.com")?;
+    ensure!(relay.output().matches("mail: ops@example.com root@localhost").count() == 2, "{}", relay.output());
+    Ok(())
+}

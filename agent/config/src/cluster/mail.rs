@@ -25,6 +25,32 @@ pub struct Mail {
     /// A PEM file with the certificates to trust instead of the system's trust store.
     pub ca_file: Option<PathBuf>,
     pub login: Option<MailLogin>,
+    /// The name in the greeting, instead of the host's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hello_name: Option<String>,
+}
+
+/// The parts of `user@domain`, of `Name <user@domain>` or of a local `user`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Mailbox<'a> {
+    pub name: Option<&'a str>,
+    pub user: &'a str,
+    pub domain: &'a str,
+}
+
+impl<'a> Mailbox<'a> {
+    pub fn parse(text: &'a str) -> Option<Self> {
+        let (name, address) = text.strip_suffix('>').and_then(|rest| rest.rsplit_once('<')).unwrap_or(("", text));
+        let (user, domain) = address.split_once('@').unwrap_or((address, "localhost"));
+        // Two mailboxes in one string would lose the first.
+        let is_name = !name.contains(|c: char| c.is_control() || "<>".contains(c));
+        let name = Some(name.trim().trim_matches('"')).filter(|name| !name.is_empty());
+        (is_name && is_word(user) && is_word(domain)).then_some(Self { name, user, domain })
+    }
+}
+
+fn is_word(text: &str) -> bool {
+    !text.is_empty() && !text.contains(|c: char| c.is_whitespace() || c.is_control() || "@<>,;\"".contains(c))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -43,7 +69,15 @@ pub struct MailLogin {
 }
 
 pub(super) fn read(t: &mut Table<'_, '_>, ca_file: Option<PathBuf>, m: &mut Diagnostics<'_>) -> Option<Mail> {
-    let to = t.strings(m, "mail_to", "[\"ops@example.com\"]");
+    let to = if t.any("mail_to").is_some_and(|given| given.value.is_str()) {
+        t.string(m, "mail_to").map(|one| one.with(vec![one.clone()]))
+    } else {
+        t.strings(m, "mail_to", "[\"ops@example.com\"]")
+    };
+    let hello_name = t.string(m, "smtp_helo_name");
+    if let Some(name) = hello_name.as_ref().filter(|name| !is_word(&name.value)) {
+        m.error(&name.span, "invalid `smtp_helo_name`", "use a full host name, such as \"lb.example.com\"");
+    }
     let from = t.required(m, "mail_from", "add `mail_from = \"baton@example.com\"`");
     let server = t.required(m, "smtp_server", "add `smtp_server = \"mail.example.com:587\"`");
     let chosen = t.string(m, "smtp_tls").and_then(|given| read_encryption(&given, m));
@@ -78,6 +112,7 @@ pub(super) fn read(t: &mut Table<'_, '_>, ca_file: Option<PathBuf>, m: &mut Diag
         encryption,
         ca_file,
         login,
+        hello_name: hello_name.map(|name| name.value),
     })
 }
 
@@ -108,20 +143,30 @@ fn read_login(t: &mut Table<'_, '_>, m: &mut Diagnostics<'_>) -> Option<MailLogi
 }
 
 fn check_address(given: &Located<String>, m: &mut Diagnostics<'_>) {
-    let is_special = |c: char| c.is_whitespace() || c.is_control() || "@<>,;\"".contains(c);
-    let is_valid = |part: &str| !part.is_empty() && !part.contains(is_special);
-    if !given.value.split_once('@').is_some_and(|(user, domain)| is_valid(user) && is_valid(domain)) {
+    if Mailbox::parse(&given.value).is_none() {
         let message = format!("invalid mail address \"{}\"", given.value.escape_debug());
-        m.error(&given.span, message, "use one plain address, such as \"ops@example.com\"");
+        m.error(&given.span, message, "use one address per string, such as \"ops@example.com\"");
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Mailbox;
     use crate::tests::diagnostics;
 
     const VALID: &str = "[[alert]]\nmail_to = [\"a@b\"]\nmail_from = \"c@d\"\nsmtp_server = \"mail\"\n";
     const LOGIN: &str = "smtp_user = \"u\"\nsmtp_password_file = \"/p\"\n";
+
+    #[test]
+    fn recipients_may_have_a_name_or_be_local_or_stand_alone() {
+        for to in [r#"["Ops, 24/7 <a@b>", "root"]"#, r#""a@b""#] {
+            assert_eq!(diagnostics(&VALID.replace(r#"["a@b"]"#, to)), [""; 0]);
+        }
+        let parts = |text| Mailbox::parse(text).map(|it| (it.name, it.user, it.domain));
+        assert_eq!(parts("\"Ops team\" <a@b>"), Some((Some("Ops team"), "a", "b")));
+        assert_eq!(parts("root"), Some((None, "root", "localhost")));
+        assert_eq!([parts("a@b, c@d"), parts("A <a@b>, C <c@d>"), parts("A\n <a@b>")], [None; 3]);
+    }
 
     #[test]
     fn each_invalid_setting_has_one_error() {

@@ -12,6 +12,7 @@ pub(super) struct Mail {
     sender: Option<String>,
     /// The host and port.
     server: Option<String>,
+    hello_name: Option<String>,
     /// Whether any `smtp_alert` requests email for state changes.
     is_enabled: bool,
     lines: Vec<SourceLine>,
@@ -35,7 +36,8 @@ impl Mail {
                     Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") });
             }
             "smtp_alert" | "smtp_alert_vrrp" => self.is_enabled |= line.is_enabled(),
-            "smtp_helo_name" | "smtp_connect_timeout" | "no_email_faults" => drop(line.word(1)),
+            "smtp_helo_name" => self.hello_name = Some(line.word(1).to_owned()),
+            "smtp_connect_timeout" | "no_email_faults" => drop(line.word(1)),
             _ => return false,
         }
         self.lines.push(line.origin);
@@ -58,10 +60,13 @@ impl Mail {
             None => (Outcome::NotNeeded, "without `smtp_alert`, keepalived sends no email about VRRP"),
         };
         self.lines.iter().for_each(|line| report.note(*line, outcome, text));
-        let section = Section::default()
+        let mut section = Section::default()
             .with("mail_to", self.recipients.clone())
             .with("mail_from", self.sender.as_deref().unwrap_or("root@localhost"))
             .with("smtp_server", server?.as_str());
+        if let Some(name) = &self.hello_name {
+            section = section.with("smtp_helo_name", name.as_str());
+        }
         Some(section.with_comment(
             "smtp_tls",
             "none",

@@ -33,21 +33,22 @@ impl Receiver {
         }
     }
 
-    /// Succeeds only if the receiver has accepted the message.
-    pub async fn send(&mut self, message: &Message<'_>) -> Result<(), String> {
+    /// Succeeds only if the receiver has accepted the message. It may then name recipients that it has refused.
+    pub async fn send(&mut self, message: &Message<'_>) -> Result<Option<String>, String> {
         match self {
-            Self::Alertmanager(webhook) => webhook.send(message).await,
-            Self::Chat(webhook) => webhook.send_text(message).await,
+            Self::Alertmanager(webhook) => webhook.send(message).await.map(|()| None),
+            Self::Chat(webhook) => webhook.send_text(message).await.map(|()| None),
             Self::Mail(settings) => {
                 let settings = settings.clone();
                 let subject = message.subject();
                 let text = message.text();
                 let sent = spawn_blocking(move || mail::send(&settings, subject, text)).await;
-                sent.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))
+                let refused = sent.map_err(|error| error.to_string())?.map_err(|error| format!("{error:#}"))?;
+                Ok((!refused.is_empty()).then(|| format!("{}; the others got the mail", refused.join("; "))))
             }
             Self::Command(words, runner) => {
                 match timeout(SEND_TIMEOUT, runner.call(words.clone(), message.environment())).await {
-                    Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => Ok(()),
+                    Ok(Ok(answer)) if answer.ended == ExitReason::Code(0) => Ok(None),
                     Ok(Ok(answer)) => Err(answer.describe()),
                     Ok(Err(error)) => Err(error.to_string()),
                     Err(_elapsed) => Err(format!("the command timed out after {} s", SEND_TIMEOUT.as_secs())),

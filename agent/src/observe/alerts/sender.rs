@@ -128,7 +128,11 @@ impl AlertSender {
         let node = &self.config.this.name;
         let message = Message { cluster, node, firing: &firing, new: &news.new, resolved: &news.resolved, lifetime };
         let receiver = self.settings.receiver.describe();
-        let Err(error) = self.receiver.send(&message).await else {
+        let sent = self.receiver.send(&message).await;
+        if let Ok(Some(error)) = &sent {
+            warn!(receiver, error, "an alert has not reached every recipient; check `mail_to`");
+        }
+        let Err(error) = sent else {
             if self.error.send_replace(None).is_some() || !news.is_empty() {
                 info!(receiver, firing = firing.len(), resolved = news.resolved.len(), "alerts sent");
             }

@@ -271,11 +271,12 @@ fn virtual_servers_stay_with_keepalived_in_the_group_of_their_address() {
 #[test]
 fn email_notifications_become_an_alert_receiver() {
     let globals = "global_defs {\n notification_email {\n a@example.org\n b@example.org\n }\n \
-         notification_email_from lb@example.org\n smtp_server 127.0.0.1 2525\n}\n";
+         notification_email_from lb@example.org\n smtp_server 127.0.0.1 2525\n smtp_helo_name lb.example.org\n}\n";
     let text = |more: &str| format!("{globals}{}", instance("web", 7, &format!("{VIP}\n {more}")));
     assert_eq!(import_one(&text("")).0.get("alert"), None, "keepalived sends nothing without smtp_alert");
     let alert = &import_one(&text("smtp_alert")).0["alert"][0];
     assert_eq!(alert["mail_to"][1].as_str(), Some("b@example.org"));
+    assert_eq!(alert["smtp_helo_name"].as_str(), Some("lb.example.org"));
     assert_eq!(alert["mail_from"].as_str(), Some("lb@example.org"));
     assert_eq!((alert["smtp_server"].as_str(), alert["smtp_tls"].as_str()), (Some("127.0.0.1:2525"), Some("none")));
 }

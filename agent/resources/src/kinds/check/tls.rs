@@ -3,7 +3,8 @@
 
 use std::{
     path::Path,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
 };
 
 use tokio::net::TcpStream;
@@ -24,6 +25,9 @@ use tokio_rustls::{
 use super::config::Tls;
 use super::failure::Failure;
 use baton_host::tasks::spawn_blocking;
+
+/// The system's trust store is too large to read for each connection.
+const ROOTS_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Performs the handshake. `host` is the value of the `Host` header, with or without a port.
 pub(super) async fn connect(stream: TcpStream, host: &str, tls: &Tls) -> Result<TlsStream<TcpStream>, Failure> {
@@ -63,7 +67,7 @@ pub fn client_config(tls: &Tls) -> Result<ClientConfig, String> {
 }
 
 /// Reads all certificates of a PEM file.
-pub(crate) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     let read = CertificateDer::pem_file_iter(file).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     match read {
         Ok(certificates) if certificates.is_empty() => Err(format!("{} contains no PEM certificate", file.display())),
@@ -72,8 +76,11 @@ pub(crate) fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'stati
 }
 
 fn system_roots() -> Arc<RootCertStore> {
-    static ROOTS: OnceLock<Arc<RootCertStore>> = OnceLock::new();
-    Arc::clone(ROOTS.get_or_init(|| root_store(rustls_native_certs::load_native_certs().certs)))
+    static ROOTS: Mutex<Option<(Instant, Arc<RootCertStore>)>> = Mutex::new(None);
+    let mut roots = ROOTS.lock().unwrap_or_else(PoisonError::into_inner);
+    roots.take_if(|(read_at, _)| read_at.elapsed() >= ROOTS_LIFETIME);
+    let read = || (Instant::now(), root_store(rustls_native_certs::load_native_certs().certs));
+    Arc::clone(&roots.get_or_insert_with(read).1)
 }
 
 fn root_store(certificates: Vec<CertificateDer<'static>>) -> Arc<RootCertStore> {
