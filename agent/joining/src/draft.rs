@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, net::IpAddr, str::FromStr};
 
 use super::{
-    invitees::Invitee,
+    invitees::{Invitee, UNKNOWN_INTERFACE},
     writer::{Document, Group, Section, Value},
 };
 use baton_host::secrets::is_secret_fence_parameter;
@@ -177,7 +177,7 @@ impl Draft {
             this: with_metrics(this),
             voters: (1..).zip(invitees).map(|(id, invitee)| voter_section(id, invitee)).collect(),
             fence_devices: self.fences.iter().map(Fence::section).collect(),
-            groups: self.groups(),
+            groups: self.groups(invitees),
             ..Document::default()
         };
         if let Some(first) = document.voters.first_mut() {
@@ -219,11 +219,18 @@ impl Draft {
         section
     }
 
-    fn groups(&self) -> Vec<Group> {
+    fn groups(&self, invitees: &[Invitee]) -> Vec<Group> {
+        let nodes: Vec<&Invitee> = invitees.iter().filter(|invitee| invitee.role == Role::Node).collect();
         let mut groups = BTreeMap::new();
         for vip in &self.vips {
             let group = groups.entry(&vip.group).or_insert_with(|| Group::new(&vip.group));
-            group.add("vip", Section::default().with("address", format!("{}/{}", vip.address, vip.prefix)));
+            let mut section = Section::default().with("address", format!("{}/{}", vip.address, vip.prefix));
+            if nodes.iter().any(|node| node.interfaces.len() > 1) {
+                let device =
+                    |node: &&Invitee| (node.name.clone(), node.interface_for((vip.address, vip.prefix)).to_owned());
+                section.set("device", Value::per_node(nodes.iter().map(device).collect()));
+            }
+            group.add("vip", section);
         }
         if let Some(haproxy) = &self.haproxy {
             groups.values_mut().for_each(|group| group.add("haproxy", haproxy.section()));
@@ -240,7 +247,7 @@ fn voter_section(id: i64, invitee: &Invitee) -> Section {
         .with("role", if is_node { "node" } else { "arbiter" })
         .with("backplane", invitee.backplane.iter().map(IpAddr::to_string).collect::<Vec<_>>());
     match (is_node, invitee.interfaces.first()) {
-        (true, None) => section.with("interfaces", ["unknown"]),
+        (true, None) => section.with("interfaces", [UNKNOWN_INTERFACE]),
         (true, Some(_)) => section.with("interfaces", invitee.interfaces.clone()),
         (false, None) => section,
         (false, Some(interface)) => {
@@ -304,6 +311,57 @@ mod tests {
         assert_eq!(shared.groups.values().map(|g| g.vips.len()).sum::<usize>(), 3);
         assert_eq!(shared.voter_named("lb1").unwrap().interfaces, ["eth0"]);
         assert_eq!((shared.voter_named("arb").unwrap().probe_interface.as_deref(), shared.port), (Some("eth2"), 7_500));
+    }
+
+    #[test]
+    fn machines_that_are_accepted_give_a_valid_file_with_each_vip_in_its_subnet() {
+        use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+
+        use crate::{
+            invitees::Invitees,
+            message::{Hello, Interface, PROTOCOL},
+        };
+
+        let mut with_several = 0;
+        for seed in 0..500 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let vips = (0..random.random_range(1..4)).map(|n| {
+                let prefix = if random.random_bool(0.2) { 32 } else { 24 };
+                format!("g{}=192.0.{}.10{n}/{prefix}", n % 2, random.random_range(0..3)).parse().unwrap()
+            });
+            let nodes = ["lb1=10.0.0.1", "lb2=10.0.0.2", "lb3=10.0.0.3"].map(|m| m.parse().unwrap()).into();
+            let draft = Draft { vips: vips.collect(), nodes, arbiters: Vec::new(), ..draft() };
+            let networks = draft.vips.iter().map(|vip| (vip.address, vip.prefix)).collect();
+            let mut invitees = Invitees::for_new_config(draft.invitees(), networks);
+            let is_accepted = (1..=3).all(|host: u8| {
+                let card = |name: String, ip: [u8; 4]| Interface { name, addresses: vec![(ip.into(), 24)] };
+                let fronts = (0..3).filter(|_| random.random_bool(0.85));
+                let mut interfaces: Vec<_> =
+                    fronts.map(|n| card(format!("e{}", n + host), [192, 0, n, host])).collect();
+                let names_them = random.random_bool(0.5);
+                let client_interfaces = interfaces.iter().filter(|_| names_them).map(|it| it.name.clone()).collect();
+                interfaces.push(card("bp".to_owned(), [10, 0, 0, host]));
+                let claim = host.to_string();
+                let hello =
+                    Hello { protocol: PROTOCOL, keepalived: None, claim, name: None, client_interfaces, interfaces };
+                invitees.claim(&hello).is_ok()
+            });
+            if !is_accepted {
+                continue;
+            }
+            let text = draft.text("lb1", invitees.all());
+            let key = ClusterKey::from_bytes([1; 32]);
+            let loaded = config::check_text(Path::new("baton.toml"), &text, None, &key, &[]);
+            let shared = loaded.unwrap_or_else(|e| panic!("seed {seed}: {e:#}\n{text}")).config.shared;
+            for vip in shared.groups.values().flat_map(|group| &group.vips) {
+                let IpAddr::V4(address) = vip.address else { unreachable!() };
+                for (node, device) in vip.interface.iter().filter(|(id, _)| shared.voters[*id].interfaces.len() > 1) {
+                    assert_eq!(*device, format!("e{}", address.octets()[2] + node.0), "seed {seed}\n{text}");
+                    with_several += 1;
+                }
+            }
+        }
+        assert!(with_several > 500, "{with_several}");
     }
 
     #[test]

@@ -6,6 +6,9 @@ use super::message::{Hello, Interface, Refusal};
 use baton_config::ClusterConfig;
 use baton_types::ids::Role;
 
+/// Stands for the interface of a node that has not connected yet.
+pub(crate) const UNKNOWN_INTERFACE: &str = "unknown";
+
 /// A member of the configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Invitee {
@@ -27,6 +30,12 @@ pub struct Invitee {
 }
 
 impl Invitee {
+    /// Returns the interface that carries a VIP. It is a guess until the machine has connected.
+    pub(crate) fn interface_for(&self, vip: (IpAddr, u8)) -> &str {
+        let known: Vec<&Interface> = self.devices.iter().filter(|d| self.interfaces.contains(&d.name)).collect();
+        interface_of(vip, &known).or(self.interfaces.first().map(String::as_str)).unwrap_or(UNKNOWN_INTERFACE)
+    }
+
     /// Creates an unclaimed invitee.
     pub fn new(name: &str, role: Role, backplane: Vec<IpAddr>, interfaces: Vec<String>) -> Self {
         Self {
@@ -140,31 +149,50 @@ impl Invitees {
         if let Some(device) = wanted.iter().find(|device| !devices.contains(device)) {
             return Err(Refusal::NoDevice { name, device: device.clone(), devices, fixed: self.fixed });
         }
-        if !wanted.is_empty() || self.is_import {
+        if self.is_import || (self.fixed && !wanted.is_empty()) {
             return Ok(wanted.clone());
         }
-        // Choose the interface in a VIP's network, or else the only non-backplane interface with an
-        // address.
-        let near = |d: &&Interface| d.addresses.iter().any(|a| self.vips.iter().any(|vip| same_network(a.0, *vip)));
-        // 169.254.0.0/16 is used for direct cables, which have no clients.
-        let cable = |address: &IpAddr| matches!(address, IpAddr::V4(a) if a.is_link_local());
-        let other = |d: &&Interface| {
-            d.addresses.iter().any(|(address, _)| !cable(address))
-                && !d.addresses.iter().any(|(address, _)| invitee.backplane.contains(address))
-        };
-        let only = |devices: Vec<&Interface>| match devices[..] {
-            [device] => Some(vec![device.name.clone()]),
-            _ => None,
-        };
-        let mut near: Vec<&Interface> = hello.interfaces.iter().filter(near).collect();
-        // Of several cards in one subnet, the operator has named one by its address.
-        let named =
-            near.iter().find_map(|d| Some((*d, *d.addresses.iter().find(|a| invitee.backplane.contains(&a.0))?)));
-        if let Some((card, subnet)) = named {
-            near.retain(|d| *d == card || !d.addresses.iter().any(|a| same_network(a.0, subnet)));
+        let named: Vec<&Interface> = hello.interfaces.iter().filter(|d| wanted.contains(&d.name)).collect();
+        let found = if wanted.is_empty() { self.detect_interfaces(invitee, hello) } else { named };
+        if found.is_empty() {
+            return Err(Refusal::WhichFront { name, devices });
         }
-        let found = if near.is_empty() { only(hello.interfaces.iter().filter(other).collect()) } else { only(near) };
-        found.ok_or(Refusal::WhichFront { name, devices })
+        if let Some(vip) = self.vips.iter().find(|vip| interface_of(**vip, &found).is_none()) {
+            let interfaces = found.iter().map(|d| d.name.clone()).collect();
+            return Err(if wanted.is_empty() {
+                Refusal::WhichFront { name, devices }
+            } else {
+                Refusal::NoSubnet { name, vip: vip.0, interfaces }
+            });
+        }
+        Ok(if wanted.is_empty() { found.iter().map(|d| d.name.clone()).collect() } else { wanted.clone() })
+    }
+
+    /// Returns the interfaces in the VIPs' networks, or else the only other one with an address.
+    fn detect_interfaces<'a>(&self, invitee: &Invitee, hello: &'a Hello) -> Vec<&'a Interface> {
+        let is_backplane = |d: &Interface| d.addresses.iter().any(|(address, _)| invitee.backplane.contains(address));
+        let mut found = Vec::new();
+        for vip in &self.vips {
+            let mut near: Vec<&Interface> = hello.interfaces.iter().filter(|d| d.is_in(*vip)).collect();
+            // Of several cards in one subnet, the operator has named one by its address.
+            if near.iter().any(|d| is_backplane(d)) {
+                near.retain(|d| is_backplane(d));
+            }
+            match near[..] {
+                [] => {}
+                [card] if found.contains(&card) => {}
+                [card] => found.push(card),
+                _ => return Vec::new(),
+            }
+        }
+        if !found.is_empty() {
+            return found;
+        }
+        // 169.254.0.0/16 is used for direct cables, which have no clients.
+        let is_cable = |address: &IpAddr| matches!(address, IpAddr::V4(a) if a.is_link_local());
+        let is_other = |d: &&Interface| d.addresses.iter().any(|(address, _)| !is_cable(address)) && !is_backplane(d);
+        let others: Vec<&Interface> = hello.interfaces.iter().filter(is_other).collect();
+        if others.len() == 1 { others } else { Vec::new() }
     }
 
     /// Adds a member that is not in the configuration yet.
@@ -220,6 +248,20 @@ impl Invitees {
             vec![invitee("lb1", Role::Node, 1), invitee("lb2", Role::Node, 2), invitee("arb", Role::Arbiter, 3)];
         Self::for_new_config(invitees, vec![(IpAddr::from([192, 0, 2, 10]), 24)])
     }
+}
+
+impl Interface {
+    fn is_in(&self, network: (IpAddr, u8)) -> bool {
+        // A VIP can also be written as a host address.
+        let contains = |(address, prefix): &(IpAddr, u8)| same_network(*address, (network.0, network.1.min(*prefix)));
+        self.addresses.iter().any(contains)
+    }
+}
+
+/// Returns which of a node's client-facing interfaces carries a VIP.
+pub(crate) fn interface_of<'a>(vip: (IpAddr, u8), interfaces: &[&'a Interface]) -> Option<&'a str> {
+    let found = if let [only] = interfaces { Some(only) } else { interfaces.iter().find(|d| d.is_in(vip)) };
+    found.map(|d| d.name.as_str())
 }
 
 /// Returns whether an address is in the network of a VIP.

@@ -170,6 +170,13 @@ pub enum Refusal {
         /// The available interfaces.
         devices: Vec<String>,
     },
+    /// None of several client-facing interfaces is in the network of a VIP.
+    #[error(
+        "none of the interfaces of {name} ({}) has an address in the network of {vip}; name only one with \
+         `--interface`, or write the configuration file and give that VIP a `device`",
+        interfaces.join(", ")
+    )]
+    NoSubnet { name: String, vip: std::net::IpAddr, interfaces: Vec<String> },
     /// The existing configuration specifies other interfaces.
     #[error(
         "the configuration sets the interfaces of {name} to {}; omit `--interface`, or correct the file on the \

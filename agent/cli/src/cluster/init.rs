@@ -348,7 +348,8 @@ fn matches_existing_config(args: &Args, config: &Config, text: &str) -> bool {
         }
     }
     // Another version may have written other comments.
-    let is_setting = |line: &&str| !line.starts_with('#');
+    // The devices of the VIPs depend on the machines' addresses, and not on the options.
+    let is_setting = |line: &&str| !line.starts_with('#') && !line.starts_with("device = ");
     let expected = with_local_section(&draft.text(me, &invitees), me, &args.own.settings());
     expected.lines().filter(is_setting).eq(text.lines().filter(is_setting))
 }
