@@ -56,6 +56,13 @@ fn tables<'d>(document: &'d mut DocumentMut, name: &str) -> Result<&'d mut Array
     tables.with_context(|| format!("the configuration has no [[{name}]] sections; edit the file manually"))
 }
 
+/// Returns the `[[voter]]` and the `[[member]]` sections.
+fn member_lists(document: &mut DocumentMut) -> Result<Vec<&mut ArrayOfTables>> {
+    let items = document.iter_mut().filter(|(key, _)| ["voter", "member"].contains(&key.get()));
+    let lists = items.map(|(_, item)| item.as_array_of_tables_mut()).collect::<Option<_>>();
+    lists.context("the members are not written as [[member]] sections; edit the file manually")
+}
+
 /// Adds a `[[voter]]` section, which ends two-node mode.
 pub fn add_member(text: &str, member: &NewMember) -> Result<String> {
     let (mut document, mut section) = (parse(text)?, Table::new());
@@ -68,7 +75,8 @@ pub fn add_member(text: &str, member: &NewMember) -> Result<String> {
     } else if let Some(interface) = member.interfaces.first() {
         section["probe_interface"] = value(interface);
     }
-    tables(&mut document, "voter")?.push(section);
+    let header = if document.contains_key("member") { "member" } else { "voter" };
+    tables(&mut document, header)?.push(section);
     document.get_mut("cluster").and_then(Item::as_table_like_mut).map(|cluster| cluster.remove("two_nodes"));
     Ok(document.to_string())
 }
@@ -76,8 +84,9 @@ pub fn add_member(text: &str, member: &NewMember) -> Result<String> {
 /// Replaces the backplane addresses of a member.
 pub fn renumber_member(text: &str, name: &str, addresses: &[IpAddr]) -> Result<String> {
     let mut document = parse(text)?;
-    let member =
-        tables(&mut document, "voter")?.iter_mut().find(|it| it.get("name").and_then(Item::as_str) == Some(name));
+    let mut members = member_lists(&mut document)?.into_iter().flat_map(ArrayOfTables::iter_mut);
+    let member = members.find(|it| it.get("name").and_then(Item::as_str) == Some(name));
+    drop(members);
     let links = member.and_then(|member| member.get_mut("backplane")?.as_array_mut());
     let links = links
         .with_context(|| format!("the configuration has no `backplane` list for {name}; edit the file manually"))?;
@@ -90,9 +99,12 @@ pub fn renumber_member(text: &str, name: &str, addresses: &[IpAddr]) -> Result<S
 /// Removes a `[[voter]]` section and the references to it. Two remaining members become a pair.
 pub fn remove_member(text: &str, name: &str) -> Result<String> {
     let mut document = parse(text)?;
-    let voters = tables(&mut document, "voter")?;
-    voters.retain(|voter| voter.get("name").and_then(Item::as_str) != Some(name));
-    if voters.len() == 2 {
+    let mut remaining = 0;
+    for members in member_lists(&mut document)? {
+        members.retain(|member| member.get("name").and_then(Item::as_str) != Some(name));
+        remaining += members.len();
+    }
+    if remaining == 2 {
         document["cluster"]["two_nodes"] = value(true);
     }
     remove_references(document.as_table_mut(), name);
@@ -158,5 +170,13 @@ mod tests {
         let two = remove_member(&(three + references), "n").unwrap();
         assert!(two.contains("nodes = [\"a\"]") && !two.contains("n = 2") && !two.contains("fence_device"), "{two}");
         assert!(two.contains("n = \"kept\""), "{two}");
+    }
+
+    #[test]
+    fn members_are_edited_under_either_header() {
+        let text = SHARED.replacen("[[voter]]", "[[member]]\nbackplane = ['10.0.0.1']", 1);
+        assert!(renumber_member(&text, "a", &[[10, 0, 0, 9].into()]).unwrap().contains("10.0.0.9"));
+        assert!(!remove_member(&text, "a").unwrap().contains("[[member]]"));
+        assert!(!remove_member(&text, "b").unwrap().contains("[[voter]]"));
     }
 }

@@ -94,6 +94,14 @@ fall = 5
     }
 
     #[test]
+    fn members_can_be_listed_under_either_header() {
+        for count in [1, 3] {
+            let renamed = load(&FILE.replacen("[[voter]]", "[[member]]", count)).unwrap();
+            assert_eq!(renamed.digest, load(FILE).unwrap().digest);
+        }
+    }
+
+    #[test]
     fn digests_are_exchanged_under_the_old_names() {
         let sections = sections(&load(FILE).unwrap().shared);
         assert!(sections.contains_key("voter a: front") && sections.contains_key("voter c: asks"), "{sections:?}");

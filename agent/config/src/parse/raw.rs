@@ -82,7 +82,7 @@ pub(crate) struct RawThis {
     pub alerts: Vec<Alert>,
 }
 
-/// `[[voter]]`
+/// `[[voter]]` or `[[member]]`
 #[derive(Debug)]
 pub(crate) struct RawVoter {
     pub span: Range<usize>,
@@ -173,10 +173,13 @@ impl RawConfig {
         if cluster.is_none() && root.any("cluster").is_none() {
             m.error_without_span("missing section [cluster]", "add [cluster] with at least `name` and `key_file`");
         }
+        let mut members = root.tables(m, "voter", "voter");
+        members.extend(root.tables(m, "member", "member"));
+        members.sort_by_key(|member| member.span().start);
         let raw = Self {
             cluster: cluster.map(|t| RawCluster::read(t, m)).unwrap_or_default(),
             this: root.table(m, "this").map(|t| RawThis::read(t, m)).unwrap_or_default(),
-            voters: root.tables(m, "voter", "voter").into_iter().map(|t| RawVoter::read(t, m)).collect(),
+            voters: members.into_iter().map(|t| RawVoter::read(t, m)).collect(),
             groups: root
                 .tables(m, "group", "group")
                 .into_iter()
