@@ -6,6 +6,7 @@ metadata:
   name: baton
   namespace: kube-system
   annotations:
+    # Kubernetes 1.29 and older do not know `appArmorProfile`.
     container.apparmor.security.beta.kubernetes.io/baton: unconfined
 spec:
   hostNetwork: true
@@ -27,6 +28,8 @@ spec:
       securityContext:
         capabilities:
           add: [NET_ADMIN, NET_RAW, SYS_ADMIN, SYS_NICE, IPC_LOCK]
+        appArmorProfile:
+          type: Unconfined
         seLinuxOptions:
           type: spc_t
       volumeMounts:
