@@ -98,8 +98,9 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigSt
     };
     loop {
         let was_passing = series.state() == CheckState::Passing;
-        // A probe that times out may be repeated, and then the clients' sockets are listed.
-        let limit = 2 * Duration::from_nanos(track.check.timeout_ns) + workers::IO_LIMIT;
+        // Its files are read, it waits for another probe, and each of the two may be repeated after a timeout.
+        // Then the clients' sockets are listed.
+        let limit = 5 * Duration::from_nanos(track.check.timeout_ns) + workers::IO_LIMIT;
         let has_failed = workers::step(limit, series.probe(&prober, clients)).await.is_err();
         let (outcome, is_overload) = match series.state() {
             CheckState::Pending | CheckState::Passing => (Ok(()), false),
@@ -114,7 +115,7 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigSt
             reported = Some(result.clone());
             node.emit(Event::WeightedCheck(result));
         }
-        sleep(Duration::from_nanos(track.check.interval_ns)).await;
+        series.pause(&prober, Duration::from_nanos(track.check.interval_ns)).await;
     }
 }
 

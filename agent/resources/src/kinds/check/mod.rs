@@ -8,6 +8,7 @@ mod clients;
 pub mod config;
 mod failure;
 mod series;
+mod sharing;
 
 mod http;
 mod local;
@@ -24,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use baton_host::{clock, tasks};
+use baton_host::tasks;
 use baton_types::{health::Fitness, ids::Nanos};
 use tokio::{
     sync::Notify,
@@ -105,9 +106,9 @@ impl CheckMonitor {
         Some(Clients::of(&config.shared, group, check))
     }
 
-    async fn pause(&self, healthy: bool) {
+    async fn pause(&self, series: &Series, healthy: bool) {
         tokio::select! {
-            () = sleep(self.probe_interval(healthy)) => {}
+            () = series.pause(&self.prober, self.probe_interval(healthy)) => {}
             () = self.probe_now.notified() => {}
         }
     }
@@ -115,16 +116,15 @@ impl CheckMonitor {
     async fn probe_while_needed(self: Arc<Self>) {
         let spec = &self.prober.spec;
         let state = self.status().state.clone();
+        let mut series = Series::new(spec.rise, spec.fall, state.clone());
         if state != CheckState::Pending {
-            self.pause(state == CheckState::Passing).await;
+            self.pause(&series, state == CheckState::Passing).await;
         }
-        let mut series = Series::new(spec.rise, spec.fall, state);
         while self.is_needed() {
-            let began = clock::now();
             let result = series.probe(&self.prober, || self.clients().unwrap_or_default()).await;
-            self.status().last_probe = (began, result.clone().err());
+            self.status().last_probe = (series.began, result.clone().err());
             self.set_state(series.state());
-            self.pause(result.is_ok() && series.state() == CheckState::Passing).await;
+            self.pause(&series, result.is_ok() && series.state() == CheckState::Passing).await;
         }
     }
 

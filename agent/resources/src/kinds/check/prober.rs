@@ -1,28 +1,23 @@
 //! Runs a single probe of a health check.
 
-use std::{
-    collections::BTreeMap,
-    path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use tokio::{net::TcpStream, time::timeout};
 
 use super::config::{self, Probe};
-use super::{failure::Failure, http, local, ping};
+use super::{
+    failure::Failure,
+    http, local, ping,
+    sharing::{Queue, Run, Sharing},
+};
 use crate::{ResourceInfo, blocking_calls::BlockingCalls, command_runner::CommandRunner};
-use baton_host::process::ExitReason;
+use baton_host::{clock, process::ExitReason};
+use baton_types::ids::Nanos;
 
 /// A failure that takes this long is probably a timeout of the command, or of a queue in the service.
 const SLOW_FAILURE: Duration = Duration::from_millis(900);
 /// The exit codes of curl for a timeout, an empty reply and a reset.
 const UNANSWERED_EXIT_CODES: [i32; 3] = [28, 52, 56];
-
-type Turn = Arc<tokio::sync::Mutex<()>>;
-
-/// A check has a second prober before a switchover, and its command must not run twice at once.
-static TURNS: Mutex<BTreeMap<PathBuf, Turn>> = Mutex::new(BTreeMap::new());
 
 /// Runs the probes of one check, one at a time.
 #[derive(Debug)]
@@ -31,7 +26,7 @@ pub struct Prober {
     pub(super) spec: config::Check,
     pub(super) caller: CommandRunner,
     calls: BlockingCalls,
-    turn: Turn,
+    sharing: Sharing,
 }
 
 impl Prober {
@@ -47,9 +42,8 @@ impl Prober {
 
     fn with_files(common: ResourceInfo, spec: config::Check, log: &str, state: &str) -> Self {
         let caller = CommandRunner::new(common.file(log), common.file(state)).as_user(spec.user.clone());
-        let mut turns = TURNS.lock().unwrap_or_else(PoisonError::into_inner);
-        let turn = Arc::clone(turns.entry(common.file(state)).or_default());
-        Self { common, spec, caller, calls: BlockingCalls::default(), turn }
+        let sharing = Sharing::new(&common.run_dir, &common.file(state), &spec);
+        Self { common, spec, caller, calls: BlockingCalls::default(), sharing }
     }
 
     /// Probes once, within the check's timeout. A probe that times out is repeated if it alone would fail
@@ -58,12 +52,50 @@ impl Prober {
     /// # Errors
     /// The reason for the failure.
     pub async fn probe(&self) -> Result<(), String> {
-        self.diagnose().await.map_err(|failure| failure.reason)
+        let asked = clock::now();
+        let mut last = self.queue().await.last.lock().await;
+        self.run_since(asked, &mut last).await.result.map_err(|failure| failure.reason)
     }
 
-    /// Like [`Self::probe`], but also tells whether overload could explain a failure.
-    pub(super) async fn diagnose(&self) -> Result<(), Failure> {
-        let _turn = self.turn.lock().await;
+    /// Returns a probe that began after `previous`. It may be that of an identical check.
+    pub(super) async fn next_after(&self, previous: Nanos) -> Run {
+        let asked = clock::now();
+        let queue = self.queue().await;
+        let mut last = queue.last.lock().await;
+        let periodic = queue.last_periodic.borrow().clone();
+        let due = periodic.as_ref().map_or(0, |run| run.began + self.spec.interval_ns);
+        if let Some(run) = periodic.filter(|run| run.began > previous) {
+            return run;
+        }
+        let run = self.run_since(asked, &mut last).await;
+        if run.began >= due {
+            queue.last_periodic.send_replace(Some(run.clone()));
+        }
+        run
+    }
+
+    async fn run_since(&self, asked: Nanos, last: &mut Option<Run>) -> Run {
+        match last.clone().filter(|run| run.began >= asked) {
+            Some(run) => run,
+            None => last.insert(Run { began: clock::now(), result: self.diagnose().await }).clone(),
+        }
+    }
+
+    /// Completes when an identical check has a periodic probe that began after `previous`.
+    pub(super) async fn shared_after(&self, previous: Nanos) {
+        let mut runs = self.sharing.queue().last_periodic.subscribe();
+        // The sender lives as long as this prober.
+        runs.wait_for(|run| run.as_ref().is_some_and(|run| run.began > previous)).await.ok();
+    }
+
+    async fn queue(&self) -> &Queue {
+        // A file system that hangs fails the probe itself.
+        timeout(Duration::from_nanos(self.spec.timeout_ns), self.sharing.update()).await.ok();
+        self.sharing.queue()
+    }
+
+    /// Runs the probe, and also tells whether overload could explain a failure.
+    async fn diagnose(&self) -> Result<(), Failure> {
         let began = Instant::now();
         let limit = Duration::from_nanos(self.spec.timeout_ns);
         let mut outcome = timeout(limit, self.run()).await;

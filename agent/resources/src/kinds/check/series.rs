@@ -1,5 +1,11 @@
 //! The periodic probes of a check, and whether their failures mean that the service is overloaded.
 
+use std::time::Duration;
+
+use baton_host::clock;
+use baton_types::ids::Nanos;
+use tokio::time::timeout;
+
 use super::{CheckState, Clients, Prober, state::RiseFall};
 
 /// A full service mixes timeouts with quick errors, so one sign of overload covers this many failures.
@@ -12,16 +18,25 @@ pub struct Series {
     counter: RiseFall,
     fall: u32,
     evidence: OverloadEvidence,
+    /// When the last probe began, or else when the series did.
+    pub(super) began: Nanos,
 }
 
 impl Series {
     pub fn new(rise: u32, fall: u32, state: CheckState) -> Self {
-        Self { counter: RiseFall::new(rise, fall, state), fall, evidence: OverloadEvidence::default() }
+        Self {
+            counter: RiseFall::new(rise, fall, state),
+            fall,
+            evidence: OverloadEvidence::default(),
+            began: clock::now(),
+        }
     }
 
     /// Runs the next probe, and returns its result.
     pub async fn probe(&mut self, prober: &Prober, clients: impl FnOnce() -> Clients) -> Result<(), String> {
-        let Err(failure) = prober.diagnose().await else {
+        let run = prober.next_after(self.began).await;
+        self.began = run.began;
+        let Err(failure) = run.result else {
             self.counter.record(Ok(()));
             if *self.counter.state() == CheckState::Passing {
                 self.evidence = OverloadEvidence::default();
@@ -35,6 +50,11 @@ impl Series {
             self.evidence.observe_clients(are_served);
         }
         Err(failure.reason)
+    }
+
+    /// Waits until the next probe is due, or until an identical check has run it.
+    pub async fn pause(&self, prober: &Prober, interval: Duration) {
+        timeout(interval, prober.shared_after(self.began)).await.ok();
     }
 
     pub fn state(&self) -> CheckState {

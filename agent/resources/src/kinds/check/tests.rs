@@ -70,6 +70,44 @@ async fn probe_once(dir: &Path, probe: Probe) -> Result<(), String> {
     prober.probe().await.map_err(|reason| prober.describe_failure(2, &reason))
 }
 
+/// Runs three checks with one script until each has had 10 results. Returns the runs and whether any overlapped.
+async fn run_in_three_groups(script: &str) -> (usize, bool) {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("script");
+    let text = format!(
+        "cd {}; echo >>runs; mkdir busy || touch overlap; sleep 0.05; rmdir busy; {script}",
+        dir.path().display()
+    );
+    std::fs::write(&file, text).unwrap();
+    let probe = Probe::Command(vec!["/bin/sh".into(), file.display().to_string()]);
+    let spec = config::Check {
+        interval_ns: 50_000_000,
+        ..check(dir.path(), probe, Scope::Node, 20_000).0.shared.prober.spec.clone()
+    };
+    let run = async |group: &str| {
+        let prober = Prober::for_resource(
+            ResourceInfo { group: baton_types::ids::GroupId::new(group), ..common(dir.path(), "unit") },
+            spec.clone(),
+        );
+        let mut series = Series::new(1, 1, CheckState::Pending);
+        for _ in 0..10 {
+            series.probe(&prober, Clients::default).await.unwrap();
+            series.pause(&prober, Duration::from_nanos(spec.interval_ns)).await;
+        }
+    };
+    tokio::join!(run("a"), run("b"), run("c"));
+    (std::fs::read(dir.path().join("runs")).unwrap().len(), dir.path().join("overlap").exists())
+}
+
+#[test]
+fn identical_checks_share_their_probes_unless_the_script_asks_for_its_group() {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+        let (runs, has_overlapped) = run_in_three_groups("true").await;
+        assert!((10..=12).contains(&runs) && !has_overlapped, "{runs} runs");
+        assert_eq!(run_in_three_groups("test $BATON_GROUP").await.0, 30);
+    });
+}
+
 #[test]
 fn passing_check_starts_monitors_and_stops() {
     let dir = tempfile::tempdir().unwrap();
