@@ -132,5 +132,22 @@ fn connect_error(sources: &Sources, snapshot: &Snapshot, member: VoterId) -> Opt
     let disconnected = (snapshot.core.disconnected_mask() & member.bit() != 0).then(|| {
         format!("its messages do not arrive; check that the firewalls on both machines allow TCP port {port}")
     });
-    sources.channel.connect_error(member).or(disconnected)
+    let cause = sources.channel.connect_error(member).or(disconnected)?;
+    // Heartbeats are accepted from any address, but connections only from the configured ones.
+    let is_renumbered = snapshot.receives_heartbeats(member) && snapshot.peer(member).digest != snapshot.digest();
+    if !is_renumbered || snapshot.peer(member).last_seen == 0 {
+        return Some(cause);
+    }
+    let [theirs, own] = [member, snapshot.me()].map(|id| {
+        let links = snapshot.config().shared.voters.get(&id).into_iter().flat_map(|voter| &voter.links);
+        format!(
+            "{} at {}",
+            snapshot.name(id),
+            links.map(|link| link.address.to_string()).collect::<Vec<_>>().join(", ")
+        )
+    });
+    Some(format!(
+        "its configuration differs, probably in a backplane address. This member has {theirs} and {own}; correct \
+         `backplane` in the other file or in this one. If they agree, check TCP port {port}"
+    ))
 }
