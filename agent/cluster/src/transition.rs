@@ -170,7 +170,7 @@ impl Transitions {
         if let Some(Stage::Draining { epoch: e, over }) = self.groups.get_mut(id).map(|l| &mut l.stage)
             && *e == epoch
         {
-            *over = Some(summary);
+            *over = Some(local::DrainEnd(Some(summary)));
         }
     }
 

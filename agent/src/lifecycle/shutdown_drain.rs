@@ -37,6 +37,8 @@ pub(super) async fn run(service: &AdminService, tables: &Tables) {
     if !limit.is_zero() && timeout(limit, drain(service, tables)).await.is_err() {
         warn!("`shutdown_drain_timeout` has expired; the remaining connections are reset");
     }
+    // The history then records what was reset.
+    timeout(TIMEOUT, service.node.expire_drains()).await.ok();
     haproxy::send_last_changes().await;
     // The absence lasts until the agent has exited.
     std::mem::forget(leave_replica_sets(&service.node).await);

@@ -196,7 +196,7 @@ impl Notice {
                 (NoticeKind::Drained, group, node, text)
             }
             ClusterEvent::Drained { group, node, summary: None, .. } => {
-                let text = "no connection counts, because the node failed or its agent restarted";
+                let text = "no connection counts, because the node failed or the drain was cut short";
                 (NoticeKind::Drained, group, node, text.to_owned())
             }
             _ => return None,

@@ -81,10 +81,14 @@ pub(super) enum Stage {
     /// once they have ended.
     Draining {
         epoch: Epoch,
-        over: Option<DrainSummary>,
+        over: Option<DrainEnd>,
     },
     Stopping(Epoch),
 }
+
+/// How a drain has ended. There are no counts if the core has cut it short.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct DrainEnd(pub Option<DrainSummary>);
 
 /// What a step has decided about the groups, in the order in which it must be executed.
 #[derive(Default)]
@@ -236,7 +240,7 @@ impl LocalGroup {
         if let Some(g) = group.filter(|g| g.draining() == Some(ctx.me()))
             && let Stage::Stopped | Stage::Draining { over: Some(_), .. } = self.stage
         {
-            let summary = if let Stage::Draining { over, .. } = self.stage { over } else { None };
+            let summary = if let Stage::Draining { over, .. } = self.stage { over.and_then(|end| end.0) } else { None };
             actions.proposals.push(Entry::Drained { group: id.clone(), epoch: g.epoch, node: ctx.me(), summary });
         }
     }

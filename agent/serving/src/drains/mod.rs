@@ -18,7 +18,7 @@ use std::{
     io::{self, BufRead, BufReader},
     net::IpAddr,
     sync::{
-        Arc,
+        Arc, Weak,
         mpsc::{self, Receiver, RecvTimeoutError},
     },
     time::{Duration, Instant},
@@ -77,13 +77,26 @@ enum Task {
     Announced(GroupId, Epoch),
     LostGroup(LostGroup),
     Role(GroupId, BTreeSet<IpAddr>, GateRole),
+    /// Ends all drains as their timeouts would.
+    Expire,
     /// Is answered once the earlier tasks are done.
     Flush(oneshot::Sender<()>),
 }
 
 /// The handle of the thread, which exits when the last handle is dropped.
 #[derive(Clone, Debug)]
-pub struct Drains(mpsc::Sender<Task>);
+pub struct Drains(Arc<mpsc::Sender<Task>>);
+
+#[derive(Debug)]
+pub struct WeakDrains(Weak<mpsc::Sender<Task>>);
+
+impl WeakDrains {
+    pub fn expire(&self) -> Option<oneshot::Receiver<()>> {
+        let drains = Drains(self.0.upgrade()?);
+        drains.0.send(Task::Expire).ok();
+        Some(drains.flush())
+    }
+}
 
 impl Drains {
     /// Starts the thread. The caller must be in the agent's network namespace.
@@ -105,7 +118,7 @@ impl Drains {
             census: Census::default(),
         };
         workers::DRAINS.spawn(move || worker.run(&tasks))?;
-        Ok(Self(sender))
+        Ok(Self(Arc::new(sender)))
     }
 
     /// Starts watching a drain, which replaces any earlier drain of the group.
@@ -133,6 +146,10 @@ impl Drains {
     /// Reports that another node serves a group, with all its announcements confirmed.
     pub fn announced(&self, group: GroupId, epoch: Epoch) {
         self.0.send(Task::Announced(group, epoch)).ok();
+    }
+
+    pub fn downgrade(&self) -> WeakDrains {
+        WeakDrains(Arc::downgrade(&self.0))
     }
 
     /// Stops watching a group's drain.
@@ -187,6 +204,10 @@ impl DrainWorker {
                         self.replies.forget(&group);
                     }
                     self.local_clients.role_changed(group, vips, role);
+                }
+                Ok(Task::Expire) => {
+                    self.drains.values_mut().for_each(|(_, progress)| progress.expire());
+                    self.check_drains(clock::now());
                 }
                 Ok(Task::Flush(done)) => _ = done.send(()),
                 Err(RecvTimeoutError::Timeout) => {

@@ -66,6 +66,11 @@ impl Progress {
         Self { watches_packets: false, ..Self::new(now, timeout, initial, connections, None) }
     }
 
+    /// Makes the drain overdue.
+    pub fn expire(&mut self) {
+        self.timeout = 0;
+    }
+
     pub fn is_overdue(&self, now: Nanos) -> bool {
         now >= self.began.saturating_add(self.timeout)
     }

@@ -78,6 +78,8 @@ pub struct NodeHandle {
     snapshots: watch::Receiver<Option<Arc<Snapshot>>>,
     calls: Arc<Semaphore>,
     stop: Arc<Notify>,
+    /// Not a strong reference, because that thread has a handle and ends with its last user.
+    drains: Arc<std::sync::OnceLock<crate::drains::WeakDrains>>,
     pub exchange: Arc<MemberCalls>,
     pub board: Arc<Board>,
 }
@@ -91,6 +93,7 @@ impl NodeHandle {
             snapshots,
             calls: Arc::new(Semaphore::new(CALLS_MAX)),
             stop: Arc::default(),
+            drains: Arc::default(),
             exchange: Arc::default(),
             board: Arc::default(),
         };
@@ -282,6 +285,17 @@ impl NodeHandle {
     /// Returns the last snapshot, or `None` before the event loop has started.
     pub fn latest(&self) -> Option<Arc<Snapshot>> {
         self.snapshots.borrow().clone()
+    }
+
+    pub(super) fn set_drains(&self, drains: &crate::drains::Drains) {
+        self.drains.get_or_init(|| drains.downgrade());
+    }
+
+    /// Resets the connections that still drain. Completes when the core has been told how many there were.
+    pub async fn expire_drains(&self) {
+        if let Some(done) = self.drains.get().and_then(crate::drains::WeakDrains::expire) {
+            done.await.ok();
+        }
     }
 
     /// Returns a receiver of all future snapshots.

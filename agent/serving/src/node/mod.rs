@@ -146,6 +146,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     let handovers = Arc::new(HandoverInbox::default());
     let drains = Drains::start(config, adopted.keys().cloned().collect(), Arc::clone(kernel), handle.clone())
         .context("cannot start the drains thread")?;
+    handle.set_drains(&drains);
     let (recovery, outbox) = recovery::start(&parts).context("cannot start the recovery thread")?;
     let adopted_groups = adopted.keys().cloned().collect();
     let groups = Groups::start(&parts, adopted_groups, Arc::clone(&handovers), drains.clone(), recovery.clone())?;
