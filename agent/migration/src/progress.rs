@@ -102,6 +102,9 @@ pub struct Attempt {
     pub members: Vec<VoterId>,
     /// Why the previous attempt has failed, if this one undoes it.
     pub failure: Option<String>,
+    /// The owner whose loss this attempt reacts to. Nobody waits for it while it stays silent.
+    #[serde(default)]
+    pub lost_owner: Option<VoterId>,
 }
 
 impl Attempt {
@@ -141,7 +144,14 @@ impl Progress {
     /// The state of a member that has seen no attempt. One that serves outranks one that starts a trial.
     pub fn initial(side: Side) -> Self {
         let number = u64::from(side == Side::Baton);
-        let attempt = Attempt { number, target: side, owners: BTreeMap::new(), members: Vec::new(), failure: None };
+        let attempt = Attempt {
+            number,
+            target: side,
+            owners: BTreeMap::new(),
+            members: Vec::new(),
+            failure: None,
+            lost_owner: None,
+        };
         Self { attempt, steps_done: side.steps().len(), may_undo: false }
     }
 
@@ -176,6 +186,7 @@ impl Progress {
             number: self.attempt.number.saturating_add(1),
             target: self.attempt.target.other(),
             failure: Some(failure),
+            lost_owner: None,
             // Clients may be waiting, so the owners take their turns first.
             members: self.attempt.members.iter().rev().copied().collect(),
             owners: self.attempt.owners.clone(),

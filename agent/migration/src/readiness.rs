@@ -65,7 +65,8 @@ impl Situation<'_> {
         let members = members.into_iter().map(|(id, _)| id).collect();
         // What an operator has stopped is not started again.
         let may_undo = order.target == Side::OldDaemon || self.is_old_daemon_running();
-        let attempt = Attempt { number: order.number, target: order.target, owners, members, failure: None };
+        let attempt =
+            Attempt { number: order.number, target: order.target, owners, members, failure: None, lost_owner: None };
         Plan { progress: Progress { attempt, steps_done: 0, may_undo }, blockers }
     }
 

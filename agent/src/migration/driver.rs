@@ -6,11 +6,12 @@ use anyhow::Result;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{info, warn};
 
-use super::Migration;
+use super::{Migration, probes};
 use crate::rollout::is_node;
-use baton_cluster::health::catalog;
+use baton_cluster::{health::catalog, ids::VoterId};
 use baton_host::workers;
-use baton_migration::progress::{Next, Peer, Progress, Step};
+use baton_migration::progress::{Attempt, Next, Peer, Progress, Side, Step};
+use baton_serving::node::in_time;
 use baton_telemetry::notice::{Notice, NoticeKind};
 
 /// How often a waiting member checks whether another one is lost.
@@ -31,6 +32,10 @@ impl Migration {
                 continue;
             }
             self.publish_holds();
+            if !progress.is_finished() {
+                // The last snapshot may still show the heartbeats of a member that has died since.
+                in_time(self.agent.node.snapshot()).await.ok();
+            }
             match self.next(&progress, busy_since) {
                 Next::Finished => {
                     self.news.notified().await;
@@ -50,6 +55,41 @@ impl Migration {
         }
     }
 
+    /// Undoes a cutover as soon as an owner has died, also during a step. Its clients wait until the old daemon
+    /// runs again and has held its election.
+    pub(super) async fn watch_owners(self: Arc<Self>) {
+        let mut changes = self.record.subscribe();
+        loop {
+            let Progress { attempt, steps_done, may_undo } = changes.borrow_and_update().progress.clone();
+            // The first step finds the probes.
+            if !may_undo || attempt.target != Side::Baton || steps_done == 0 || !self.is_in_progress() {
+                changes.changed().await.ok();
+                continue;
+            }
+            sleep(WAIT_INTERVAL).await;
+            let Some(owner) = self.silent_owner(&attempt).await else { continue };
+            // An agent that has only paused or restarted leaves its VIPs working.
+            let is_dead = probes::all_fail(&self.record().probes).await && self.silent_owner(&attempt).await.is_some();
+            let progress = self.progress();
+            if is_dead && progress.attempt == attempt && !progress.is_finished() {
+                let mut undo = progress.undo(format!("{} stopped responding", self.config().shared.name_of(owner)));
+                undo.attempt.lost_owner = Some(owner);
+                self.advance(&progress, undo).await;
+                self.news.notify_one();
+            }
+        }
+    }
+
+    async fn silent_owner(&self, attempt: &Attempt) -> Option<VoterId> {
+        let snapshot = in_time(self.agent.node.snapshot()).await.ok()?;
+        attempt.owners.values().copied().find(|owner| *owner != snapshot.me() && !snapshot.receives_heartbeats(*owner))
+    }
+
+    /// Whether the attempt has been replaced, here or on another member.
+    pub(super) fn is_superseded(&self, attempt: &Attempt) -> bool {
+        self.progress().attempt.rank() != attempt.rank() || self.newer_attempt().is_some()
+    }
+
     /// Returns the progress with which this member follows another one. An arbiter begins no attempt.
     pub(super) fn newer_attempt(&self) -> Option<Progress> {
         let config = self.config();
@@ -66,7 +106,8 @@ impl Migration {
         let reports = self.all_reports();
         progress.next(self.config().this.id, |member| Peer {
             progress: reports.get(&member).map(|report| &report.progress),
-            is_lost: self.is_lost(member, Some(busy_since)),
+            is_lost: self.is_lost(member, Some(busy_since))
+                || (progress.attempt.lost_owner == Some(member) && !self.has_heartbeats(member)),
         })
     }
 
@@ -77,7 +118,7 @@ impl Migration {
             return self.advance(progress, Progress { steps_done: progress.steps_done + 1, ..progress.clone() }).await;
         };
         // The step may have failed only because another member has begun to undo the attempt.
-        if self.newer_attempt().is_some() {
+        if self.is_superseded(&progress.attempt) {
             return;
         }
         let failure = format!("could not {action}: {error:#}");

@@ -99,6 +99,9 @@ impl Migration {
         for peer in config.peers() {
             workers::spawn(Arc::clone(&self).stay_in_contact(peer.id));
         }
+        if self.is_node() {
+            workers::spawn(Arc::clone(&self).watch_owners());
+        }
         self.drive().await;
     }
 

@@ -105,11 +105,14 @@ impl Migration {
         known.peers.is_empty() || known.peers.values().any(|heard| serves(&heard.report.progress))
     }
 
+    pub(super) fn has_heartbeats(&self, peer: VoterId) -> bool {
+        self.agent.node.latest().is_none_or(|snapshot| snapshot.receives_heartbeats(peer))
+    }
+
     /// The silence counts from `expected_since` at the earliest.
     pub(super) fn is_lost(&self, peer: VoterId, expected_since: Option<Instant>) -> bool {
         let heard_at = self.known().peers.get(&peer).map(|heard| heard.at);
-        let has_heartbeats = self.agent.node.latest().is_none_or(|snapshot| snapshot.receives_heartbeats(peer));
-        let limit = if has_heartbeats { HUNG_AFTER } else { LOST_AFTER };
+        let limit = if self.has_heartbeats(peer) { HUNG_AFTER } else { LOST_AFTER };
         heard_at.max(expected_since).is_some_and(|since| since.elapsed() >= limit)
     }
 }

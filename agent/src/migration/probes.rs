@@ -64,6 +64,14 @@ pub async fn find_answered(config: &Config, attempt: &Attempt, reports: &BTreeMa
     probes.into_iter().zip(results).filter(|(_, passes)| *passes).map(|(probe, _)| probe).collect()
 }
 
+/// Whether something was answered before, and nothing is now. The neighbor probe alone is quicker.
+pub async fn all_fail(probes: &[Probe]) -> bool {
+    if let Some(probe) = probes.iter().find(|probe| matches!(probe, Probe::Neighbor(_))) {
+        return !probe.passes().await;
+    }
+    !probes.is_empty() && !join_all(probes.iter().map(|probe| probe.passes())).await.contains(&true)
+}
+
 pub async fn first_failure(probes: &[Probe]) -> Option<Probe> {
     let results = join_all(probes.iter().map(|probe| probe.passes())).await;
     probes.iter().zip(results).find(|(_, passes)| !passes).map(|(probe, _)| *probe)

@@ -70,12 +70,12 @@ impl Migration {
         }
     }
 
-    /// Repeats an operation until it succeeds, the time is up, or another member undoes the attempt.
+    /// Repeats an operation until it succeeds, the time is up, or the attempt is undone.
     async fn retry<F: Future<Output = Result<()>>>(&self, limit: Duration, operation: impl Fn() -> F) -> Result<()> {
-        let deadline = Instant::now() + limit;
+        let (deadline, attempt) = (Instant::now() + limit, self.progress().attempt);
         loop {
             let result = operation().await;
-            if result.is_ok() || Instant::now() >= deadline || self.newer_attempt().is_some() {
+            if result.is_ok() || Instant::now() >= deadline || self.is_superseded(&attempt) {
                 return result;
             }
             sleep(POLL_INTERVAL).await;
@@ -181,6 +181,9 @@ impl Migration {
         let target = progress.attempt.target;
         self.update(|record| record.serving = target).await?;
         if self.config().is_trial() == (target == Side::OldDaemon) {
+            if progress.attempt.lost_owner.is_some() {
+                return Ok(());
+            }
             let limit = if target == Side::Baton { TIMEOUT } else { SHORT_TIMEOUT };
             let rejoined = self.retry(limit, || async {
                 ensure!(
@@ -214,7 +217,7 @@ impl Migration {
             && let Some(unserved) = self.unserved_group(&progress.attempt).await?
         {
             ensure!(
-                !unserved.has_failed && Instant::now() < deadline && self.newer_attempt().is_none(),
+                !unserved.has_failed && Instant::now() < deadline && !self.is_superseded(&progress.attempt),
                 unserved.cause
             );
             sleep(POLL_INTERVAL).await;

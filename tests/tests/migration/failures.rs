@@ -125,11 +125,15 @@ fn keepalived_returns_whenever_the_standby_stops_responding() -> Result<()> {
 
 #[test]
 fn the_standby_serves_if_the_master_loses_power_in_the_middle() -> Result<()> {
-    for steps in [3, 5] {
+    for steps in [3, 4, 5] {
         let mut site = Site::in_trial("power", NOTIFY)?;
         begin_cutover(&site, "lb1", steps)?;
         site.power_off("lb1")?;
+        let began = Instant::now();
         site.await_service("lb2")?;
+        println!("after {steps} steps, the standby served within {:?}", began.elapsed());
+        // A dead member must not get the 20 s of one that hangs.
+        ensure!(began.elapsed() < Duration::from_secs(18), "{}", site.journals());
     }
     Ok(())
 }
