@@ -38,6 +38,9 @@ impl Migration {
             }
             match self.next(&progress, busy_since) {
                 Next::Finished => {
+                    if let Err(error) = self.update_barrier().await {
+                        warn!("cannot keep {} from being started again: {error:#}", self.old_daemon);
+                    }
                     self.news.notified().await;
                     busy_since = Instant::now();
                 }

@@ -43,6 +43,12 @@ pub fn distinctive_vips(group: &Group) -> Vec<IpAddr> {
     if others.is_empty() { link_local } else { others }
 }
 
+/// Whether a VIP of these groups has the form in which a serving agent adds it.
+pub fn has_own_addresses(groups: &[&Group]) -> Result<bool> {
+    let vips = groups.iter().flat_map(|group| group.addresses()).collect();
+    Ok(address::find(&mut RequestSocket::open()?, 0, &vips)?.iter().any(|vip| vip.deprecated))
+}
+
 /// Makes the kernel accept the groups' packets while their addresses are missing.
 pub fn add_local_routes(groups: &[&Group]) -> Result<()> {
     let routes: Vec<Route> = groups.iter().flat_map(|group| group.addresses()).map(local_route).collect();

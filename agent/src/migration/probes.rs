@@ -60,6 +60,10 @@ pub async fn find_answered(config: &Config, attempt: &Attempt, reports: &BTreeMa
     }
     let on_link = vips.iter().map(|(_, vip, _)| *vip).find(|vip| NeighborProbe::open(*vip).is_some());
     probes.extend(on_link.map(Probe::Neighbor));
+    answered(probes).await
+}
+
+pub async fn answered(probes: Vec<Probe>) -> Vec<Probe> {
     let results = join_all(probes.iter().map(|probe| probe.passes())).await;
     probes.into_iter().zip(results).filter(|(_, passes)| *passes).map(|(probe, _)| probe).collect()
 }

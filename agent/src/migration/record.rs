@@ -37,6 +37,9 @@ pub struct Record {
     pub is_old_daemon_paused: bool,
     pub keepalived: Installation,
     pub disabled_units: BTreeSet<String>,
+    /// Whether a drop-in keeps the old daemon from starting.
+    #[serde(default)]
+    pub has_barrier: bool,
     /// The values that the sysctls had before the cutover, by their path.
     pub sysctls: BTreeMap<String, i64>,
     /// The probes that were answered before the current attempt.
@@ -81,6 +84,7 @@ impl Record {
             is_old_daemon_paused: false,
             keepalived: Installation::default(),
             disabled_units: BTreeSet::new(),
+            has_barrier: false,
             sysctls: BTreeMap::new(),
             probes: Vec::new(),
             starts: 0,

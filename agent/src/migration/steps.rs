@@ -44,6 +44,7 @@ impl Migration {
         let config = self.config();
         let attempt = &progress.attempt;
         let served = served_groups(&config, attempt)?;
+        self.update_barrier().await?;
         match step {
             Step::StartBaton | Step::Release => self.switch_agent(progress).await,
             _ if !self.is_node() => Ok(()),
@@ -253,29 +254,33 @@ impl Migration {
         Ok(None)
     }
 
-    /// Restores the sysctls only once, because the old daemon may change them when it starts.
-    async fn restore_sysctls(&self) {
-        let record = self.record();
-        if record.sysctls.is_empty() {
-            return;
-        }
-        for (path, value) in &record.sysctls {
+    async fn start_old_daemon(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        let sysctls = self.record().sysctls;
+        for (path, value) in &sysctls {
             if let Err(error) = sysctl::write(path, *value) {
                 warn!(%error, "cannot restore a sysctl");
             }
         }
-        // A failed disk must not keep the old daemon from starting.
-        if let Err(error) = self.update(|record| record.sysctls.clear()).await {
+        let started = self.start_unless_running(config, served).await;
+        // They are restored only once, because the old daemon may change them. A failed disk does not undo its start.
+        if !sysctls.is_empty()
+            && let Err(error) = self.update(|record| record.sysctls.clear()).await
+        {
             warn!(%error, "cannot record that the sysctls were restored");
         }
+        started
     }
 
-    async fn start_old_daemon(&self, config: &Config, served: &[&Group]) -> Result<()> {
-        self.restore_sysctls().await;
+    async fn start_unless_running(&self, config: &Config, served: &[&Group]) -> Result<()> {
         let record = self.record();
         // After a reboot, a daemon that was only disabled is not running either.
         let was_touched = record.is_old_daemon_stopped || !record.disabled_units.is_empty();
         if !was_touched || record.stays_stopped || self.is_old_daemon_running(config) {
+            // Someone else may have started it while the VIPs still had Baton's form.
+            if was_touched && network::has_own_addresses(served)? {
+                network::add_local_routes(served)?;
+                network::return_addresses(config, served).await?;
+            }
             return network::remove_local_routes(config);
         }
         network::add_local_routes(served)?;
@@ -303,7 +308,8 @@ impl Migration {
         let held = network::held_groups(config)?;
         // A forced rollback may omit groups that the old daemon does not have.
         let expects_vips = served.iter().any(|group| !group.vips.is_empty());
-        ensure!(!expects_vips || !held.is_empty(), "it has not added the VIPs; see its log");
+        // Baton has added them for it. One that starts as a backup or in a fault removes them.
+        ensure!(!expects_vips || !held.is_empty(), "it has not kept the VIPs; see its log");
         Ok(())
     }
 
@@ -337,6 +343,11 @@ impl Migration {
         // A node that returns late must not undo what the others have finished, because of outdated probes.
         let is_late =
             self.record().starts > 1 && self.config().peers().any(|peer| self.has_finished(peer.id, progress));
+        if is_late {
+            // The command lists the recorded probes as verified.
+            let passed = probes::answered(self.record().probes).await;
+            self.update(|record| record.probes = passed).await?;
+        }
         let limit = if attempt.target == Side::Baton { SHORT_TIMEOUT } else { OLD_FAILOVER_TIMEOUT };
         while progress.may_undo && !is_late && Instant::now() < end {
             sleep(POLL_INTERVAL).await;

@@ -1,13 +1,18 @@
 //! The systemd units of the old daemon.
 
-use std::time::Duration;
+use std::{fs, io, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use tokio::time::Instant;
 
 use super::{Migration, pacemaker};
+use crate::lifecycle::blocked_threads::write_in_time;
 use baton_config::OldDaemon;
-use baton_host::process::own_service;
+use baton_host::{
+    files::{AtomicFile, parent_dir},
+    process::own_service,
+};
+use baton_migration::progress::Side;
 use baton_resources::systemd::bus::{Bus, BusError, REPLY_TIMEOUT};
 
 /// How long a unit may take to start or to stop.
@@ -29,7 +34,56 @@ pub async fn check_startable(unit: &str) -> Result<()> {
     }
 }
 
+/// A mask would fail for a unit in /etc. The package's `prerm` removes these files.
+fn barrier(unit: &str) -> PathBuf {
+    format!("/etc/systemd/system/{unit}.d/zz-replaced-by-baton.conf").into()
+}
+
+/// The drop-in tests for itself, so deleting it needs no reload.
+fn write_barrier(unit: &str) -> io::Result<()> {
+    let file = barrier(unit);
+    fs::create_dir_all(parent_dir(&file))?;
+    AtomicFile::durable(&file).write(format!(
+        "# Baton serves instead of this unit, which would take its VIPs. `baton cutover --rollback` deletes this file.\n\
+         [Unit]\nAssertPathExists=!{}\n",
+        file.display()
+    ))
+}
+
+fn remove_barrier(unit: &str) -> io::Result<()> {
+    let file = barrier(unit);
+    if file.exists() {
+        fs::remove_file(&file)?;
+        // The directory stays if it has other files.
+        fs::remove_dir(parent_dir(&file)).ok();
+    }
+    Ok(())
+}
+
 impl Migration {
+    /// Keeps the old daemon from starting between a finished cutover and the next attempt. This happens once, so
+    /// an operator who needs the unit for another purpose can delete the file.
+    pub(super) async fn update_barrier(&self) -> Result<()> {
+        let record = self.record();
+        let is_wanted = record.progress.is_finished() && record.progress.attempt.target == Side::Baton;
+        let unit = match self.old_daemon {
+            OldDaemon::Keepalived => record.keepalived.unit,
+            OldDaemon::Pacemaker => record.disabled_units.into_iter().find(|unit| unit.starts_with("pacemaker")),
+        };
+        let Some(unit) = unit.filter(|_| is_wanted != record.has_barrier) else { return Ok(()) };
+        // After an earlier version's cutover, the unit may have been given other work.
+        if is_wanted && bus().state(&unit).await?.active == "active" {
+            return Ok(());
+        }
+        let file = barrier(&unit);
+        let changed = write_in_time(move || if is_wanted { write_barrier(&unit) } else { remove_barrier(&unit) }).await;
+        changed.map_err(anyhow::Error::msg)?.with_context(|| format!("cannot change {}", file.display()))?;
+        if is_wanted {
+            bus().reload_unit_files().await?;
+        }
+        self.update(|record| record.has_barrier = is_wanted).await
+    }
+
     /// Makes the agent start at boot instead of these units. It restores them if the cutover is unfinished.
     pub(super) async fn disable_units(&self, units: &[&str]) -> Result<()> {
         let bus = bus();
