@@ -46,6 +46,7 @@ mod table;
 mod terminal;
 mod timeline;
 mod top;
+mod unload;
 
 use std::{
     path::{Path, PathBuf},
@@ -234,6 +235,11 @@ enum Command {
     Key(key::Args),
     /// Generate a new cluster key file (same as `key generate`)
     Keygen(keygen::Args),
+    /// Remove the eBPF programs and nftables tables from this machine
+    ///
+    /// They outlive the agent, and block the VIPs for any other software. Stop all agents on the
+    /// machine first. Removing the package runs this command.
+    Unload(unload::Args),
     /// Act as DRBD's `fence-peer` handler: exit with 4 if this node may write without its peer,
     /// otherwise with 1
     #[command(hide = true)]
@@ -325,6 +331,7 @@ fn dispatch(cli: &Cli, agent: Agent) -> Result<Exit, CliError> {
         Command::Resource(args) => resource::run(args, file, client),
         Command::Maintenance(args) => maintenance::run(args, client()?),
         Command::Reload(args) => reload::run(args, client),
+        Command::Unload(args) => unload::run(args, file, client),
         Command::Restart(args) => reload::restart(args, client),
         // Unreachable: `main` handles this command, because it has its own exit codes.
         Command::DrbdFencePeer => Ok(Exit::Error),

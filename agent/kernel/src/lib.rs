@@ -24,6 +24,7 @@ mod maps;
 mod nftables;
 mod start;
 mod tables;
+mod unload;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -41,6 +42,7 @@ pub use tables::{
     Buckets, CountersView, Deliveries, GateCounters, Gates, HeartbeatFields, LinkView, PeerPath, PeerView, Steering,
     Tables, Tenures, inspect,
 };
+pub use unload::unload;
 
 /// Locks a mutex and ignores poisoning. No state in this crate is left inconsistent by a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -127,3 +127,20 @@ fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
     site.run("lb1", "systemctl stop baton")?;
     site.await_service("lb2")
 }
+
+#[test]
+fn keepalived_cannot_start_until_a_rollback_and_the_last_agent_is_not_removed() -> Result<()> {
+    let site = Site::in_trial("barrier", "")?;
+    site.run("lb1", "baton cutover --yes")?;
+    for node in ["lb1", "lb2"] {
+        site.await_output(node, "cat /var/lib/baton/migration.json", "\"has_barrier\":true")?;
+        site.run(node, "! systemctl start keepalived && ! systemctl is-active keepalived")?;
+    }
+    site.expect("lb1", "baton unload --check", 0, "")?;
+    site.run("lb2", "systemctl stop baton")?;
+    site.expect("lb1", "baton unload --check", 3, "no other node can take web")?;
+    site.expect("lb1", "baton unload", 3, "still running")?;
+    site.expect("lb1", "baton cutover --rollback --yes --force", 0, "keepalived is in charge")?;
+    site.run("lb1", "systemctl is-active keepalived; baton unload --check")?;
+    site.await_service("lb1")
+}

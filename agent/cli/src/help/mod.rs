@@ -20,7 +20,7 @@ const WIDTH: usize = 100;
 /// The headings of `baton --help`, with their commands. A command that is missing here is listed
 /// under [`OTHER`].
 const SECTIONS: [(&str, &[&str]); 5] = [
-    ("Setup", &["cluster", "import", "cutover", "doctor", "agent"]),
+    ("Setup", &["cluster", "import", "cutover", "doctor", "agent", "unload"]),
     ("Monitoring", &["status", "top", "explain", "events", "timeline", "report", "alert"]),
     ("Groups and resources", &["move", "ban", "unban", "group", "resource", "drill"]),
     ("Nodes and members", &["standby", "online", "maintenance", "member", "fence"]),

@@ -70,31 +70,45 @@ pub(crate) fn refuse_ingress_qdisc<'a>(
 
 /// Removes this voter's filters from all interfaces, except those in `kept`.
 pub(crate) fn remove_except(voter: FilterOwner, kept: &[Hook]) {
-    // A kernel that cannot list qdiscs has none.
-    for (ifindex, qdisc) in tc::qdiscs().unwrap_or_default() {
-        let Ok(link) = interfaces::query(ifindex) else { continue };
-        let interface = Interface { ifindex, name: link.name };
-        if let Err(error) = clean(&interface, qdisc, voter, kept) {
+    for (interface, qdisc) in interfaces_with_qdisc() {
+        let is_kept = |filter: &Filter| {
+            let mut filters = kept.iter().filter(|hook| hook.mechanism == Mechanism::Clsact);
+            filters.any(|hook| hook.interface.ifindex == interface.ifindex && hook.program == filter.name)
+        };
+        if let Err(error) = clean(&interface, qdisc, &|filter| !is_kept(filter) && belongs_to(filter, voter)) {
             tracing::warn!(interface = interface.name, %error, "cannot remove tc filter");
         }
     }
 }
 
+/// Removes the filters of all clusters.
+pub(crate) fn remove_all() -> anyhow::Result<()> {
+    for (interface, qdisc) in interfaces_with_qdisc() {
+        let cleaned = clean(&interface, qdisc, &|filter| object::is_ours(&filter.name));
+        cleaned.map_err(|error| error.context(format!("cannot remove a tc filter from {}", interface.name)))?;
+    }
+    Ok(())
+}
+
+fn interfaces_with_qdisc() -> impl Iterator<Item = (Interface, Qdisc)> {
+    // A kernel that cannot list qdiscs has none.
+    let qdiscs = tc::qdiscs().unwrap_or_default().into_iter();
+    qdiscs.filter_map(|(ifindex, qdisc)| {
+        Some((Interface { ifindex, name: interfaces::query(ifindex).ok()?.name }, qdisc))
+    })
+}
+
 /// Also deletes a clsact qdisc that has lost its last filter, to make room for an ingress qdisc.
-fn clean(interface: &Interface, qdisc: Qdisc, voter: FilterOwner, kept: &[Hook]) -> anyhow::Result<()> {
-    let is_kept = |filter: &Filter| {
-        let mut filters = kept.iter().filter(|hook| hook.mechanism == Mechanism::Clsact);
-        filters.any(|hook| hook.interface.ifindex == interface.ifindex && hook.program == filter.name)
-    };
+fn clean(interface: &Interface, qdisc: Qdisc, is_unwanted: &dyn Fn(&Filter) -> bool) -> anyhow::Result<()> {
     let mut has_removed = false;
     let mut is_in_use = qdisc == Qdisc::Ingress;
     for direction in [TcAttachType::Ingress, TcAttachType::Egress] {
         for filter in list(interface, direction)? {
-            if is_kept(&filter) || !belongs_to(&filter, voter) {
-                is_in_use = true;
-            } else {
+            if is_unwanted(&filter) {
                 detach(&filter, interface, direction)?;
                 has_removed = true;
+            } else {
+                is_in_use = true;
             }
         }
     }

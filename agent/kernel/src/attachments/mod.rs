@@ -3,7 +3,7 @@
 //!
 //! Everything in this module must run in the agent's network namespace.
 
-mod clsact;
+pub(crate) mod clsact;
 mod coverage;
 mod former_name;
 mod hooks;

@@ -26,6 +26,7 @@ use baton_netlink::{NetlinkError, RequestSocket, address, link::Mac, nftables::N
 use baton_types::gate::GateRole;
 use tracing::{info, warn};
 
+pub(crate) use self::ruleset::NAME_PREFIX;
 use self::{commands::Commander, installed::Installed, protocol::Protocol, ruleset::Ruleset};
 pub(crate) use self::{renewal::Renewer, verification::NftablesTest};
 use crate::{KernelConfig, KernelError, Tables, VipRow, gate_test::challenge, interfaces, lock};

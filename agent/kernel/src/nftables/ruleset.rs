@@ -17,7 +17,7 @@ use super::{
 };
 use crate::interfaces::LOOPBACK;
 
-pub(super) const NAME_PREFIX: &str = "baton_";
+pub(crate) const NAME_PREFIX: &str = "baton_";
 pub(super) const LEASE: &str = "lease";
 /// The set in which the rules record test packets, and how long it keeps them.
 pub(super) const TESTED: &str = "tested";
