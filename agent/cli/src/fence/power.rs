@@ -81,8 +81,8 @@ pub(super) fn run(
     // stop.
     let needs_marker = match action {
         PowerAction::Off => true,
-        // The local agent also fences its partner, and would power it on before this command has seen it off.
-        PowerAction::Reboot => config.shared.two_nodes && target.id != config.this.id,
+        // A member that also fences the node would power it on before this command has seen it off.
+        PowerAction::Reboot => target.id != config.this.id,
         PowerAction::On => false,
     };
     let _in_progress = if needs_marker {
@@ -92,7 +92,7 @@ pub(super) fn run(
         None
     };
     if let Some(client) = agent.as_mut()
-        && action == PowerAction::Off
+        && needs_marker
         && let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() })
     {
         eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
