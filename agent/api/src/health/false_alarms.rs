@@ -40,6 +40,10 @@ pub(super) fn problem(lease: &LeaseStatus, is_pair: bool, is_network_pair: bool)
         } else {
             "; remove `profile`, `interval` and `lease` from [cluster] to let the lease adapt"
         };
+    } else if is_pair && !is_network_pair {
+        let tolerance = show(timing.lease_ns);
+        next +=
+            &format!("; `stall_tolerance = \"{tolerance}\"` would ride them out, but delay a real failover as long");
     } else if timing.lease_ns <= LEASE_RANGE.1 {
         let lease = show(timing.lease_ns);
         let hold = brief(if is_network_pair { baton_protocol::pair::takeover_ns(&timing) } else { timing.hold_ns() });
@@ -58,7 +62,7 @@ mod tests {
 
     #[test]
     fn an_adaptive_lease_is_recommended_only_where_it_would_help() {
-        let recommends = |pause_ms: u64, is_pair, is_network_pair| {
+        let advice = |pause_ms: u64, is_pair, is_network_pair| {
             let mut lease = crate::fixture::healthy().lease;
             lease.false_alarms = vec![FalseAlarm { node: "v1".into(), away_ns: pause_ms * 1_000_000, age_ns: 0 }; 3];
             lease.failover = Some(FailoverTiming {
@@ -68,8 +72,11 @@ mod tests {
                 detail: String::new(),
                 delays_ns: [].into(),
             });
-            format!("{:?}", problem(&lease, is_pair, is_network_pair).unwrap()).contains("let the lease adapt")
+            format!("{:?}", problem(&lease, is_pair, is_network_pair).unwrap())
         };
+        let recommends = |pause_ms, is_pair, is_network| advice(pause_ms, is_pair, is_network).contains("lease adapt");
+        let fenced = advice(2_000, true, false);
+        assert!(fenced.contains("`stall_tolerance = ") && !fenced.contains("`lease = "), "{fenced}");
         assert!(recommends(300, false, false));
         assert!(recommends(300, true, true));
         assert!(!recommends(300, true, false));
