@@ -100,10 +100,14 @@ const FAIR_QDISCS: [&str; 4] = ["fq_codel", "fq", "sfq", "cake"];
 /// Storage traffic on the backplane must not delay heartbeats.
 fn queueing(interface: &Interface) -> Option<Finding> {
     let queueing = RequestSocket::open().and_then(|mut socket| link::qdisc(&mut socket, &interface.name)).ok()??;
-    check_qdisc_kind(&interface.name, &queueing)
+    let has_several_queues = std::path::Path::new("/sys/class/net").join(&interface.name).join("queues/tx-1").exists();
+    check_qdisc_kind(&interface.name, &queueing, has_several_queues)
 }
 
-fn check_qdisc_kind(interface: &str, queueing: &str) -> Option<Finding> {
+fn check_qdisc_kind(interface: &str, queueing: &str, has_several_queues: bool) -> Option<Finding> {
+    // One qdisc at the root would make all queues share its lock.
+    let (before, root) =
+        if has_several_queues { ("sysctl net.core.default_qdisc=pfifo_fast; ", "mq") } else { ("", "pfifo_fast") };
     FAIR_QDISCS.contains(&queueing).then(|| {
         Finding::doubtful(
             format!("qdisc of backplane {interface}"),
@@ -111,7 +115,7 @@ fn check_qdisc_kind(interface: &str, queueing: &str) -> Option<Finding> {
                 "{queueing} does not prioritize heartbeats, so leases may expire if replication or backups \
                  saturate the link"
             ),
-            format!("tc qdisc replace dev {interface} root pfifo_fast"),
+            format!("{before}tc qdisc replace dev {interface} root {root}"),
         )
     })
 }
@@ -197,10 +201,10 @@ mod tests {
 
     #[test]
     fn qdisc_without_priorities_is_reported() {
-        assert!(
-            check_qdisc_kind("eth1", "fq_codel").is_some_and(|found| found.remedy.contains("eth1 root pfifo_fast"))
-        );
+        for (has_several_queues, remedy) in [(false, "eth1 root pfifo_fast"), (true, "eth1 root mq")] {
+            assert!(check_qdisc_kind("eth1", "fq_codel", has_several_queues).unwrap().remedy.contains(remedy));
+        }
         // For a multi-queue NIC, the kernel reports only "mq".
-        assert!(["pfifo_fast", "mq", "noqueue"].iter().all(|qdisc| check_qdisc_kind("eth1", qdisc).is_none()));
+        assert!(["pfifo_fast", "mq", "noqueue"].iter().all(|qdisc| check_qdisc_kind("eth1", qdisc, true).is_none()));
     }
 }

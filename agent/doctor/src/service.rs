@@ -1,18 +1,17 @@
 //! Finds the capabilities of the service, which may differ from those of the operator's shell.
 
-use std::{
-    io,
-    os::unix::net::UnixStream,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{ffi::OsString, io, os::unix::net::UnixStream, path::Path, time::Duration};
 
 use baton_config::Config;
+use baton_host::process;
 use baton_kernel::capabilities::Capabilities;
 
 use super::Finding;
 
 const SUBJECT: &str = "capabilities";
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+/// This exceeds the limit of the transient unit.
+const TRIAL_TIMEOUT: Duration = Duration::from_secs(130);
 /// The prefixes of the settings that start and stop a service or create its files, and so are not copied.
 const LIFECYCLE: [&str; 12] = [
     "Exec",
@@ -41,16 +40,16 @@ pub struct Service<'a> {
 
 /// Returns the capabilities, and a finding that says whose they are.
 pub(super) fn capabilities(config: Option<&Config>, service: Option<Service<'_>>) -> (Capabilities, Finding) {
-    if let Some(config) = config
-        && UnixStream::connect(config.socket()).is_ok()
-        && let Some(table) = Capabilities::published(config)
-    {
+    let running = config.filter(|config| UnixStream::connect(config.socket()).is_ok());
+    if let Some(table) = running.and_then(Capabilities::published) {
         return (table, Finding::good(SUBJECT, "tried by the running agent when it started"));
     }
-    let mut source = Finding::good(SUBJECT, "tried by this command, because no agent is running");
+    let reason =
+        if running.is_some() { "the running agent is older, and does not report them" } else { "no agent is running" };
+    let mut source = Finding::good(SUBJECT, format!("tried by this command, because {reason}"));
     if let Some(service) = service
         && Path::new("/run/systemd/system").exists()
-        && let Ok(unit_text) = output(Command::new("systemctl").args(["cat", service.unit]))
+        && let Ok(unit_text) = output("systemctl", &["cat".into(), service.unit.into()], QUERY_TIMEOUT)
     {
         match try_in_unit(service.file, &unit_text) {
             Ok(table) => {
@@ -73,11 +72,12 @@ pub(super) fn capabilities(config: Option<&Config>, service: Option<Service<'_>>
 fn try_in_unit(file: &Path, unit_text: &str) -> io::Result<Capabilities> {
     // SELinux does not let a pipe pass through D-Bus.
     let result = tempfile::Builder::new().prefix("baton-doctor").tempfile_in("/run")?;
-    let mut command = Command::new("systemd-run");
-    command.args(["--quiet", "--wait", "--collect", "--no-ask-password", "--property=RuntimeMaxSec=120"]);
-    command.args(settings(unit_text).iter().map(|setting| format!("--property={setting}")));
-    command.arg(std::env::current_exe()?).arg("--config").arg(std::path::absolute(file)?);
-    output(command.args(["doctor", "--capabilities"]).arg(result.path()))?;
+    let options = ["--quiet", "--wait", "--collect", "--no-ask-password", "--property=RuntimeMaxSec=120"];
+    let mut arguments: Vec<OsString> = options.map(Into::into).into();
+    arguments.extend(settings(unit_text).iter().map(|setting| format!("--property={setting}").into()));
+    arguments.extend([std::env::current_exe()?.into(), "--config".into(), std::path::absolute(file)?.into()]);
+    arguments.extend(["doctor".into(), "--capabilities".into(), result.path().into()]);
+    output("systemd-run", &arguments, TRIAL_TIMEOUT)?;
     Ok(serde_json::from_reader(result)?)
 }
 
@@ -99,12 +99,12 @@ fn settings(unit_text: &str) -> Vec<String> {
     found
 }
 
-fn output(command: &mut Command) -> io::Result<String> {
-    let output = command.stdin(Stdio::null()).output()?;
-    if !output.status.success() {
-        return Err(io::Error::other(format!("{} {}", output.status, String::from_utf8_lossy(&output.stderr).trim())));
+fn output(program: &str, arguments: &[OsString], timeout: Duration) -> io::Result<String> {
+    let result = process::run(Path::new(program), arguments, timeout)?;
+    if !result.success {
+        return Err(io::Error::other(format!("{} {}", result.status, result.output.trim())));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok(result.output)
 }
 
 #[cfg(test)]
