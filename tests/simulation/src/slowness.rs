@@ -106,7 +106,10 @@ impl World {
         let Some(probes) = self.network_pair.as_ref().map_or(Some(0), NetworkPair::time_for_probes) else {
             return self.done = true;
         };
-        let waits = probes + promised.max(self.groups[0].failover_delay) + FIXED_COST;
+        // The conclusion for the groups without a delay lets the node have a lease again, which must also end (rule 17).
+        let delay = self.groups[0].failover_delay;
+        let is_second = self.groups.iter().any(|group| group.failover_delay < delay);
+        let waits = probes + delay.max(if is_second { 2 * promised } else { promised }) + FIXED_COST;
         let bound = waits * 1_000_000 / (1_000_000 - DRIFT_PPM_MAX) + 3 * trial.write_ns + HOPS * trial.link_ns;
         trial.stage = Stage::OwnerLost { owner, at: self.now, bound };
         let is_cut_off = trial.random.per_mille(500);
