@@ -44,7 +44,7 @@ impl Enforcement {
 pub struct Kernel {
     tables: Arc<Tables>,
     bpf: Option<Bpf>,
-    pub(crate) nftables: NftablesGate,
+    pub(crate) nftables: Arc<NftablesGate>,
     /// The client-facing interfaces, if nftables alone protects them.
     nftables_only: Option<Vec<Interface>>,
     exit_monitor: Option<Arc<ExitMonitor>>,
@@ -67,7 +67,7 @@ impl Kernel {
     ) -> Self {
         Self {
             tables,
-            nftables,
+            nftables: Arc::new(nftables),
             nftables_only: None,
             bpf: Some(Bpf { maps: Mutex::new(maps), attachments }),
             exit_monitor,
@@ -88,7 +88,7 @@ impl Kernel {
             nftables_only = Some(config.client_interfaces.clone());
         }
         nftables.remove_leftover()?;
-        Ok(Self { tables, bpf: None, nftables, nftables_only, exit_monitor: None })
+        Ok(Self { tables, bpf: None, nftables: Arc::new(nftables), nftables_only, exit_monitor: None })
     }
 
     pub fn tables(&self) -> Arc<Tables> {

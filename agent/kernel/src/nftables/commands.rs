@@ -42,7 +42,7 @@ impl Commander {
         Ok(())
     }
 
-    /// Deletes the slices that have not passed, and end after the lease.
+    /// Deletes the slices that end after the lease.
     pub fn revoke_after(&mut self, ruleset: &Ruleset, lease_end: Nanos) -> io::Result<()> {
         let (end, length) = (slices::on_wall_clock(lease_end), slices::length(ruleset.lease));
         let is_late =

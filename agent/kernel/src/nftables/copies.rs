@@ -9,7 +9,7 @@ use baton_netlink::{
     NetlinkError,
     nftables::{Key, Nftables, Table, Transaction},
 };
-use tracing::warn;
+use tracing::{info, warn};
 
 use super::{
     NftablesGate,
@@ -31,7 +31,14 @@ impl NftablesGate {
                     table.name.starts_with(NAME_PREFIX) && guards_any(socket, &table, &vips)?
                 };
                 if is_copy {
-                    warn!(table = table.name, "removing an unused gate from nftables; leave it out of saved rulesets");
+                    if table.name == own.name {
+                        info!(table = table.name, "removing an earlier gate of this member from nftables");
+                    } else {
+                        warn!(
+                            table = table.name,
+                            "removing another member's gate from nftables; leave it out of saved rulesets"
+                        );
+                    }
                     let mut changes = Transaction::begin();
                     changes.delete_table(&table);
                     socket.commit(changes)?;

@@ -19,7 +19,9 @@ mod verification;
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, MutexGuard, TryLockError, mpsc},
+    thread,
+    time::{Duration, Instant},
 };
 
 use baton_netlink::{NetlinkError, RequestSocket, address, link::Mac, nftables::Nftables};
@@ -37,6 +39,9 @@ pub(crate) fn rehearse() -> Result<(), KernelError> {
     Nftables::open()?.rehearse(Ruleset::of(tables.control()).replace(0))?;
     tables.renewer().map(drop)
 }
+
+/// How long a closing waits for a transaction of this agent.
+const TRANSACTION_TIME: Duration = Duration::from_millis(100);
 
 /// Why the gate must stay although the BPF programs pass their tests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -161,7 +166,7 @@ impl NftablesGate {
 
     /// Copies a slot's role from the tables. Whatever it no longer permits is blocked when this returns. If an
     /// opening fails, the gate [is outdated](Self::is_outdated).
-    pub fn copy_role(&self, slot: u32, before: GateRole) -> Result<(), KernelError> {
+    pub fn copy_role(self: &Arc<Self>, slot: u32, before: GateRole) -> Result<(), KernelError> {
         let role = self.tables.gates().state(slot).1;
         if Protocol::ALL.iter().any(|protocol| protocol.is_open_for(before) && !protocol.is_open_for(role)) {
             return self.restrict(|installed, commander| installed.set_role(commander, slot, role));
@@ -171,7 +176,7 @@ impl NftablesGate {
     }
 
     /// Takes away the roles and the lease that the tables no longer grant. No renewal may be in progress.
-    pub fn take_back(&self) -> Result<(), KernelError> {
+    pub fn take_back(self: &Arc<Self>) -> Result<(), KernelError> {
         self.restrict(|installed, commander| {
             self.copy_roles(installed, commander);
             installed.is_uncertain |= commander.revoke_after(&installed.ruleset, self.tables.lease_end()).is_err();
@@ -213,13 +218,44 @@ impl NftablesGate {
     }
 
     /// Makes a change that must be in effect on return. That needs a transaction only if the commands fail, usually
-    /// because another program has just deleted the tables.
-    fn restrict(&self, change: impl FnOnce(&mut Installed, &mut Commander)) -> Result<(), KernelError> {
+    /// because another program has just deleted the tables. If that takes long, the lease in nftables runs out instead.
+    fn restrict(self: &Arc<Self>, change: impl FnOnce(&mut Installed, &mut Commander)) -> Result<(), KernelError> {
+        let control = self.tables.control();
         // A transaction in progress would bring back what it has read.
-        let writing = lock(&self.writing);
-        let is_certain = self.command(&mut lock(&self.state), change);
-        drop(writing);
-        if is_certain { Ok(()) } else { self.rewrite() }
+        let writing = self.await_own_transaction();
+        let mut state = lock(&self.state);
+        if self.command(&mut state, change) && writing.is_some() {
+            return Ok(());
+        }
+        control.slice_ns.store(0);
+        let mut lease = control.lease_ns.load();
+        if let Some(installed) = &mut state.installed {
+            installed.is_uncertain = true;
+            lease = lease.max(installed.ruleset.lease);
+        }
+        drop((state, writing));
+        let (gate, (sender, rewritten)) = (Arc::clone(self), mpsc::channel());
+        // A thread that cannot start drops the sender.
+        thread::Builder::new().name("nftables".into()).spawn(move || sender.send(gate.rewrite()).ok()).ok();
+        rewritten.recv_timeout(TRANSACTION_TIME).unwrap_or_else(|_| {
+            warn!("cannot confirm that the gate in nftables has closed; waiting for its lease to expire");
+            self.tables.wait_for_renewals(lease);
+            thread::sleep(Duration::from_nanos(lease));
+            Ok(())
+        })
+    }
+
+    /// Returns `None` if the transaction takes long, which means that it waits for another program's.
+    fn await_own_transaction(&self) -> Option<MutexGuard<'_, ()>> {
+        let deadline = Instant::now() + TRANSACTION_TIME;
+        loop {
+            match self.writing.try_lock() {
+                Ok(guard) => return Some(guard),
+                Err(TryLockError::Poisoned(error)) => return Some(error.into_inner()),
+                Err(TryLockError::WouldBlock) if Instant::now() >= deadline => return None,
+                Err(TryLockError::WouldBlock) => thread::sleep(TRANSACTION_TIME / 200),
+            }
+        }
     }
 
     /// Returns whether the kernel certainly has what `state` says.
@@ -283,14 +319,18 @@ impl NftablesGate {
             lock(&self.state).installed.iter_mut().for_each(|installed| installed.is_uncertain = true);
             return Err(error.into());
         }
-        renewer.resume(control, installed.ruleset.lease);
         let ruleset = installed.ruleset.clone();
         {
             let mut state = lock(&self.state);
             installed.changes = state.installed.as_ref().map_or(0, |earlier| earlier.changes + 1);
             state.installed = Some(installed);
-            // A gate may have opened during the transaction.
-            self.command(&mut state, |installed, commander| self.copy_roles(installed, commander));
+            // A gate may have changed during the transaction. Its lease is renewed only if the rules show that.
+            self.command(&mut state, |installed, commander| {
+                self.copy_roles(installed, commander);
+                if !installed.is_uncertain {
+                    renewer.resume(control, installed.ruleset.lease);
+                }
+            });
         }
         // Without a fingerprint, the next test writes the gate again.
         let found: Arc<[u8]> = fingerprint(socket, &ruleset).unwrap_or_default().into();
