@@ -68,6 +68,9 @@ pub struct Notice {
     pub operator: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old_owner: Option<OwnerAbsence>,
+    /// Whether the outage was only simulated, so that it did not affect any client.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub trial: bool,
 }
 
 impl Notice {
@@ -100,6 +103,7 @@ impl Notice {
             downtime_bounds: None,
             operator: None,
             old_owner: None,
+            trial: false,
         }
     }
 

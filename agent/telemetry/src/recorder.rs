@@ -213,6 +213,7 @@ impl RecorderThread {
     fn record_notice(&self, at: Nanos, mut notice: Notice) {
         if self.is_trial && notice.kind == NoticeKind::OutageEnded {
             notice.text = format!("{}; {SIMULATED}", notice.text);
+            notice.trial = true;
         }
         let notice = Notice { recorded_by: member_name(&self.names, self.me), wall_ns: to_wall_clock(at), ..notice };
         notice.log();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::{net::unix::UCred, time::timeout};
 
 use crate::{Backend, protocol::Request};
+use baton_config::duration::show;
 use baton_host::{process::account::Account, tasks::spawn_blocking};
 use baton_protocol::entry::RevisionEntry;
 use baton_telemetry::{
@@ -47,7 +48,11 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
         Request::Move { group, node, force, dry_run: false } => {
             (Some(group), format!("move {group} {node}{}", forced(force)))
         }
-        Request::Ban { group, node, force, .. } => (Some(group), format!("ban {group} {node}{}", forced(force))),
+        Request::ScheduleReturn { group, for_ns } => (Some(group), format!("move {group} --for {}", show(*for_ns))),
+        Request::Ban { group, node, force, for_ns } => {
+            let limit = for_ns.map(|time| format!(" --for {}", show(time))).unwrap_or_default();
+            (Some(group), format!("ban {group} {node}{limit}{}", forced(force)))
+        }
         Request::Clear { group } => (Some(group), format!("unban {group}")),
         Request::Cluster { stopped } => (None, format!("cluster {}", either(stopped, "stop", "start"))),
         Request::Standby { node, on, force } => {
@@ -94,7 +99,6 @@ pub(super) fn describe(request: &Request) -> Option<Notice> {
         | Request::Events { .. }
         | Request::ClusterEvents {}
         | Request::Move { dry_run: true, .. }
-        | Request::ScheduleReturn { .. }
         | Request::KeepOff { .. }
         | Request::Outdate { .. }
         | Request::OutdateReplica { .. }
