@@ -21,6 +21,7 @@ use baton_telemetry::{
     timeline::{BATCH_WINDOW_NS, batch_records},
     timestamp,
 };
+use baton_types::health::catalog;
 
 /// How long the alert for a failover stays active.
 const FAILOVER_ALERT_DURATION: Duration = Duration::from_secs(300);
@@ -73,10 +74,15 @@ const FALSE_ALARMS: Rule = Rule(AlertKind::Flapping, "BatonFalseAlarms", "warnin
 /// Returns the active alerts, most severe first. `now_ns` is the wall-clock time, as in the
 /// records.
 pub fn evaluate(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<ActiveAlert> {
+    let mut found = evaluate_all(report, events, now_ns);
     // The failovers of a trial have not happened to any client.
     if report.trial().is_some_and(|trial| trial.progress.is_finished()) {
-        return Vec::new();
+        found.retain(|it| it.alert.labels.get("code").is_some_and(|code| code == catalog::CUTOVER_UNDONE.code));
     }
+    found
+}
+
+fn evaluate_all(report: &StatusReport, events: &[Arc<Event>], now_ns: u64) -> Vec<ActiveAlert> {
     let is_cutover =
         |event: &Arc<Event>| matches!(&**event, Event::Notice(notice) if notice.kind == NoticeKind::Cutover);
     let events = &events[events.iter().rposition(is_cutover).unwrap_or(0)..];

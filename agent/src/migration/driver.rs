@@ -18,6 +18,7 @@ use baton_telemetry::notice::{Notice, NoticeKind};
 const WAIT_INTERVAL: Duration = Duration::from_millis(100);
 /// This exceeds the timeouts of all steps, so it ends only a wait for a member that cannot undo the attempt.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
+const UNDONE_WARNING_TIME: Duration = Duration::from_secs(900);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Migration {
@@ -25,6 +26,7 @@ impl Migration {
         // Members that serve exchange no reports, so their silence counts only from the start of an attempt.
         let mut busy_since = Instant::now();
         let mut waiting_since = Instant::now();
+        let mut has_worked = false;
         loop {
             let progress = self.progress();
             if let Some(newer) = self.newer_attempt() {
@@ -32,16 +34,13 @@ impl Migration {
                 continue;
             }
             self.publish_holds();
-            if !progress.is_finished() {
-                // The last snapshot may still show the heartbeats of a member that has died since.
-                in_time(self.agent.node.snapshot()).await.ok();
-            }
+            has_worked |= !progress.is_finished();
             match self.next(&progress, busy_since) {
                 Next::Finished => {
                     if let Err(error) = self.update_barrier().await {
                         warn!("cannot keep {} from being started again: {error:#}", self.old_daemon);
                     }
-                    self.news.notified().await;
+                    self.await_news(&progress.attempt, std::mem::take(&mut has_worked)).await;
                     busy_since = Instant::now();
                 }
                 Next::WaitFor(_) if !progress.may_undo || waiting_since.elapsed() < WAIT_TIMEOUT => {
@@ -56,6 +55,26 @@ impl Migration {
             }
             waiting_since = Instant::now();
         }
+    }
+
+    /// Warns for a while about an attempt that has just been undone, because its command may have lost its terminal.
+    async fn await_news(&self, attempt: &Attempt, has_just_finished: bool) {
+        if let Some(failure) = attempt.failure.as_ref().filter(|_| has_just_finished && self.is_node()) {
+            let text = match attempt.target {
+                Side::OldDaemon => format!("the cutover was undone, because {failure}"),
+                Side::Baton => format!("the rollback was undone, because {failure}"),
+            };
+            self.agent.health.set(&catalog::CUTOVER_UNDONE, Some(text));
+            let next_attempt = async {
+                while !self.is_superseded(attempt) {
+                    self.publish_holds();
+                    self.news.notified().await;
+                }
+            };
+            timeout(UNDONE_WARNING_TIME, next_attempt).await.ok();
+            return self.agent.health.set(&catalog::CUTOVER_UNDONE, None);
+        }
+        self.news.notified().await;
     }
 
     /// Undoes a cutover as soon as an owner has died, also during a step. Its clients wait until the old daemon

@@ -131,9 +131,11 @@ fn the_standby_serves_if_the_master_loses_power_in_the_middle() -> Result<()> {
         site.power_off("lb1")?;
         let began = Instant::now();
         site.await_service("lb2")?;
-        println!("after {steps} steps, the standby served within {:?}", began.elapsed());
+        let outage = began.elapsed();
+        println!("after {steps} steps, the standby served within {outage:?}");
+        site.await_output("lb2", "baton status --json", "cutover_undone")?;
         // A dead member must not get the 20 s of one that hangs.
-        ensure!(began.elapsed() < Duration::from_secs(18), "{}", site.journals());
+        ensure!(outage < Duration::from_secs(18), "{}", site.journals());
     }
     Ok(())
 }

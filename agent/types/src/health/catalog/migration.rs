@@ -17,6 +17,13 @@ declare! {
                  repeats the step. Fix the cause that the message names.",
         ..Declaration::WARNING
     };
+    CUTOVER_UNDONE = Declaration {
+        code: "cutover_undone",
+        examples: &["the cutover was undone, because lb1 stopped responding"],
+        manual: "The daemon that served before serves again. Fix the cause, and repeat `baton cutover`. The warning \
+                 ends after 15 minutes.",
+        ..Declaration::WARNING
+    };
     OLD_DAEMON_RUNNING = Declaration {
         code: "old_daemon_running",
         examples: &["keepalived is running with the same VIP"],
