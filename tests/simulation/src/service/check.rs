@@ -74,7 +74,7 @@ impl World {
         })
     }
 
-    /// Whether a member knows the group's owner, and the network is holding up no report for it.
+    /// Whether a member knows the group's owner and its fence, and the network is holding up no report for it.
     fn is_informed(&self, position: usize, agent: &Agent, slot: usize) -> bool {
         let id = &self.group_ids[slot];
         let core = agent.node.core();
@@ -86,7 +86,9 @@ impl World {
         core.is_started()
             && !is_outsider
             && self.machines.iter().filter(|machine| is_alone(machine)).count() < 2
-            && self.checker.newest().is_some_and(|newest| newest.groups.get(id) == core.state().groups.get(id))
+            && self.checker.newest().is_some_and(|newest| {
+                newest.groups.get(id) == core.state().groups.get(id) && newest.unfenced(id) == core.state().unfenced(id)
+            })
             && self.services.in_transit.iter().all(|transmission| transmission.to != position)
     }
 
