@@ -292,6 +292,8 @@ fn check_state(snapshot: &Snapshot) -> Result<Handover, String> {
         Ok(if is_adopting { Handover::SameHelper } else { Handover::NewHelper })
     } else if is_adopting || !(core.is_started() || baton_node::has_no_vote(core, snapshot.view.raft)) {
         Err("the agent has just started and has not rejoined the cluster yet; try again in a moment".to_owned())
+    } else if let Some(group) = core.awaits_own_fence() {
+        Err(format!("group {group} has not stopped on this node; try again when it has, or when the node is fenced"))
     } else if let Some((group, _)) = moving {
         Err(format!("group {group} is moving from or to this node; try again when the move has finished"))
     } else {

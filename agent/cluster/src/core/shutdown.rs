@@ -2,8 +2,9 @@
 
 use super::Core;
 use crate::{
-    ids::{MILLISECOND, Nanos},
+    ids::{GroupId, MILLISECOND, Nanos},
     step::context::Context,
+    storage_right::StorageRight,
     transition::Transitions,
 };
 
@@ -110,9 +111,21 @@ impl Core {
     }
 
     /// Whether the agent may exit after [`Core::begin_restart`]. It waits for up to a second to
-    /// hand over the leadership.
+    /// hand over the leadership, and for as long as it [awaits its fence](Self::awaits_own_fence).
     pub fn may_restart(&self) -> bool {
-        self.shutdown.may_restart(&self.context(self.now))
+        self.shutdown.may_restart(&self.context(self.now)) && self.awaits_own_fence().is_none()
+    }
+
+    /// Returns a group that this node has lost but not stopped, and whose next owner fences it without an operator.
+    /// An agent that adopted the lease would feed the watchdog until it had learned that (rule 11).
+    pub fn awaits_own_fence(&self) -> Option<&GroupId> {
+        let me = Some(self.settings().me);
+        let is_writer = |id: &GroupId| {
+            self.state().unfenced(id).map(|writer| writer.node) == me
+                || self.state().groups.get(id).is_some_and(|group| group.owner == me)
+        };
+        let fenced = self.settings().groups.iter().filter(|group| group.disown_after.is_some());
+        fenced.map(|group| &group.id).find(|id| is_writer(id) && self.storage_right([*id]) == StorageRight::Lost)
     }
 
     /// Whether the agent may exit after [`Core::begin_shutdown`].

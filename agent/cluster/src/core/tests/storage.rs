@@ -428,8 +428,12 @@ fn an_owner_that_cannot_stop_its_storage_lets_the_next_one_fence_it() {
     assert!(proposals(&bench.pass_ms(200)).contains(&disowned));
     bench.apply(&disowned);
     assert_eq!(bench.core.state().unfenced(&web()), Some(LOST));
+    bench.core.begin_restart(bench.now);
+    bench.pass_ms(2_000);
+    assert!(!bench.core.may_restart(), "the next agent would feed the watchdog");
     // The stop succeeds after all, and the node reports that.
     bench.stopped(1);
+    assert!(bench.core.may_restart());
     let itself = storage_entry(StorageEntry::Fenced { writer: LOST, by: FenceProof::Itself(1) });
     assert!(proposals(&bench.settle()).contains(&itself));
 }
