@@ -24,12 +24,25 @@ pub struct RejectedTraffic {
     baselines: [Counts; 2],
     period_began: Option<Nanos>,
     next_read: Nanos,
+    /// Changes when a replacement begins or ends.
+    replacements: (usize, u64),
 }
 
 impl RejectedTraffic {
     /// `read` returns the totals since the agent started.
     pub fn new(read: impl Fn() -> Counts + Send + Sync + 'static) -> Self {
-        Self { read: Arc::new(read), baselines: Default::default(), period_began: None, next_read: 0 }
+        Self {
+            read: Arc::new(read),
+            baselines: Default::default(),
+            period_began: None,
+            next_read: 0,
+            replacements: (0, 0),
+        }
+    }
+
+    fn forget(&mut self, reason: &str) {
+        let total = (self.read)().remove_entry(reason);
+        self.baselines.iter_mut().for_each(|counts| counts.extend(total));
     }
 
     /// Returns the rejections of the current and the previous period.
@@ -53,8 +66,15 @@ impl Component for RejectedTraffic {
         }
         // A switch floods the heartbeats for a member that is down to all ports, which is harmless.
         if context.snapshot.core.unreachable_mask() != 0 {
-            let stray = (self.read)().remove_entry(STRAY);
-            self.baselines.iter_mut().for_each(|counts| counts.extend(stray));
+            self.forget(STRAY);
+        }
+        // A new machine counts as outdated until its replacement is complete.
+        let state = context.snapshot.core.state();
+        let vacant = state.replaced.keys().filter(|member| state.is_vacant(**member)).count();
+        let replacements = (vacant, state.replaced.values().sum());
+        if std::mem::replace(&mut self.replacements, replacements) != replacements {
+            self.forget("former_starts");
+            self.forget("outdated");
         }
     }
 }
