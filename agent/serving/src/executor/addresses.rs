@@ -88,6 +88,12 @@ impl AddressTracker {
     }
 
     pub async fn handle_event(&mut self, group: &mut LocalGroup, event: &Event) {
+        if matches!(event, Event::AddressRemoved(_)) && group.state.running.is_some() && !group.holds_lease() {
+            // The VIPs may have ended while the agent was frozen. The monitor restores them once the lease is back.
+            let now = clock::now();
+            group.stack.slots.iter_mut().filter(|slot| slot.carries_addresses).for_each(|slot| slot.monitor_due = now);
+            return;
+        }
         let errors = pass_event(group.stack.slots.iter_mut(), event).await;
         log_attempt(
             &mut self.event_failures,
