@@ -256,15 +256,19 @@ fn links_that_fail_one_after_the_other_or_on_all_members_prove_no_crash() -> Res
 fn a_report_of_a_kernel_panic_counts_only_if_the_heartbeats_stop() -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut scene = start_patient("timing-panic", None)?;
-    Baton::edit_one(&scene.lab, &scene.lab.nodes[1], "[this]\n", "[this]\nnetconsole_port = 6666\n")?;
-    Baton::command(&scene.lab, &scene.lab.nodes[1], &["reload"])?;
-    scene.wait_until_steady(TIMEOUT)?;
+    // Only the leader's evidence counts, and either of the others may lead.
+    let listeners: Vec<_> = scene.lab.voters().skip(1).cloned().collect();
+    for member in &listeners {
+        Baton::edit_one(&scene.lab, member, "[this]\n", "[this]\nnetconsole_port = 6666\n")?;
+        Baton::command(&scene.lab, member, &["reload"])?;
+        scene.wait_until_steady(TIMEOUT)?;
+    }
     let console = scene.lab.nodes[0].ns.run(|| UdpSocket::bind("0.0.0.0:6665"))??;
-    console.connect((scene.lab.nodes[1].backplane[0], 6666))?;
     let line = b"[  812.345678] Kernel panic - not syncing: sysrq triggered crash\n";
-    assert_harmless(&mut scene, |_| Ok(console.send(line).map(drop)?))?;
+    let report = || listeners.iter().try_for_each(|it| console.send_to(line, (it.backplane[0], 6666)).map(drop));
+    assert_harmless(&mut scene, |_| Ok(report()?))?;
     ensure!(group(&scene, GROUP)?["owner"] == "lb1");
-    console.send(line)?;
+    report()?;
     cut_off(&scene, 0)?;
     wait_for_owner(&scene, GROUP, "lb2")
 }
