@@ -15,11 +15,11 @@ use std::{
 
 use anyhow::{Context as _, anyhow};
 use baton_rollout::candidate::{SOURCE_VARIABLE, Source};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 
 use crate::lifecycle::preflight::{Identity, RUNNING_AGENT};
-use baton_host::{early_reload, files::AtomicFile};
+use baton_host::{early_reload, files::AtomicFile, process::Process};
 
 /// The number of further attempts to execute the binary, and the delay before each.
 const EXECUTE_RETRIES: u32 = 50;
@@ -28,6 +28,9 @@ const EXECUTE_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const CHECK_FLAG: &str = "--check";
 /// The number of characters of the validation's output that are passed on.
 const ERRORS_MAX: usize = 16 << 10;
+/// A validation that still computes after this time is taken to be in an endless loop.
+const BUSY_TIME_MAX: Duration = Duration::from_secs(300);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The path and the arguments with which this process was started.
 #[derive(Clone, Debug)]
@@ -98,17 +101,22 @@ impl Executable {
         Err(format!("{path} is not an executable file"))
     }
 
-    /// Runs the binary at the path to validate the current configuration. Anything except a clean
-    /// exit within `limit` is a refusal. Returns the standard output.
+    /// Runs the binary at the path to validate the current configuration. Anything except a clean exit is a
+    /// refusal, and so is a process that sleeps for `limit` in total. Returns the standard output.
     pub async fn validate(&self, running: &Identity, limit: Duration) -> Result<Vec<u8>, String> {
         let path = self.path.display();
         let mut check = tokio::process::Command::from(self.command());
         check.arg(CHECK_FLAG);
         check.env(RUNNING_AGENT, serde_json::to_string(running).map_err(|error| error.to_string())?);
-        check.stdin(Stdio::null()).kill_on_drop(true);
-        let output = match timeout(limit, check.output()).await {
-            Ok(output) => output.map_err(|error| format!("cannot run {path}: {error}"))?,
-            Err(_) => return Err(format!("{path} did not finish validating the configuration within {limit:?}")),
+        check.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
+        let cannot_run = |error| format!("cannot run {path}: {error}");
+        let child = check.spawn().map_err(cannot_run)?;
+        let process = child.id().and_then(|pid| Process::open(pid).ok());
+        let output = tokio::select! {
+            output = child.wait_with_output() => output.map_err(cannot_run)?,
+            waited = wait_until_stuck(process, limit) => {
+                return Err(format!("{path} did not finish validating the configuration within {waited:.0?}"));
+            }
         };
         if output.status.success() {
             return Ok(output.stdout);
@@ -143,6 +151,19 @@ impl Executable {
     }
 }
 
+/// Returns the time that has passed when a process has slept for `limit`. On an overloaded machine, most of its
+/// time goes into waiting for a CPU, which does not count.
+async fn wait_until_stuck(process: Option<Process>, limit: Duration) -> Duration {
+    let (start, mut slept) = (Instant::now(), Duration::ZERO);
+    while slept < limit && start.elapsed() < limit.max(BUSY_TIME_MAX) {
+        sleep(SAMPLE_INTERVAL).await;
+        if !process.as_ref().is_some_and(|process| process.activity().is_running) {
+            slept += SAMPLE_INTERVAL;
+        }
+    }
+    start.elapsed()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -166,6 +187,8 @@ mod tests {
             assert!(refused.contains("would fail") && refused.len() < 2 * ERRORS_MAX, "{script}");
         }
         assert!(validate("exec sleep 60", Duration::from_millis(50)).await.unwrap_err().contains("did not finish"));
+        let computes = "trap 'exit 0' USR1; (sleep 2; kill -USR1 $$) & while :; do :; done";
+        assert_eq!(validate(computes, Duration::from_secs(1)).await, Ok(Vec::new()));
     }
 
     #[test]

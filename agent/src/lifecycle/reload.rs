@@ -44,7 +44,7 @@ use baton_telemetry::{
 
 /// How long the restart helper sends heartbeats unless the request says otherwise.
 pub const DEFAULT_TIMEOUT: Nanos = 10_000 * MILLISECOND;
-/// The timeout of the validation, which runs the metadata action of fence agents and OCF agents.
+/// How long the validation may sleep. It waits for the metadata action of fence agents and OCF agents.
 pub const CHECK_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a restart waits for a pending fence. It then proceeds, because the new configuration
 /// may be the fix.
