@@ -20,8 +20,8 @@ use baton_config::Config;
 use baton_host::process::Process;
 use baton_netlink::{NetlinkError, RequestSocket, address};
 
-/// How long the VIPs of an agent that was killed may take to expire.
-const EXPIRY_TIMEOUT: Duration = Duration::from_secs(12);
+/// The kernel removes an expired address a little late.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `baton unload`.
@@ -90,17 +90,16 @@ fn is_agent(process: &Process) -> bool {
         && words().split(|byte| *byte == 0).any(|word| word == b"agent" || word == b"keeper")
 }
 
-/// Waits until no address is left that an agent has added. Those of another daemon are not deprecated.
+/// Waits until no address is left that an agent has added.
 fn await_expiry(config: &Config) -> Result<(), CliError> {
     let vips = config.shared.vip_addresses().collect();
-    let deadline = Instant::now() + EXPIRY_TIMEOUT;
+    let deadline = Instant::now() + config.without_trial().vip_lifetime().unwrap_or_default() + EXPIRY_MARGIN;
     let failed = |error: NetlinkError| CliError::Failed(format!("cannot list the addresses: {error}"));
     let mut socket = RequestSocket::open().map_err(failed)?;
-    while let Some(left) = address::find(&mut socket, 0, &vips).map_err(failed)?.iter().find(|it| it.deprecated) {
+    while let Some(left) = address::find_added_vip(&mut socket, &vips).map_err(failed)? {
         if Instant::now() >= deadline {
             return Err(CliError::NotReady(format!(
-                "the VIP {0} is still assigned, and only the gate blocks it; run `ip address flush to {0}` first",
-                left.ip
+                "the VIP {left} is still assigned, and only the gate blocks it; run `ip address flush to {left}` first"
             )));
         }
         thread::sleep(POLL_INTERVAL);

@@ -46,7 +46,7 @@ pub fn distinctive_vips(group: &Group) -> Vec<IpAddr> {
 /// Whether a VIP of these groups has the form in which a serving agent adds it.
 pub fn has_own_addresses(groups: &[&Group]) -> Result<bool> {
     let vips = groups.iter().flat_map(|group| group.addresses()).collect();
-    Ok(address::find(&mut RequestSocket::open()?, 0, &vips)?.iter().any(|vip| vip.deprecated))
+    Ok(address::find_added_vip(&mut RequestSocket::open()?, &vips)?.is_some())
 }
 
 /// Makes the kernel accept the groups' packets while their addresses are missing.

@@ -73,7 +73,7 @@ pub async fn all_fail(probes: &[Probe]) -> bool {
     if let Some(probe) = probes.iter().find(|probe| matches!(probe, Probe::Neighbor(_))) {
         return !probe.passes().await;
     }
-    !probes.is_empty() && !join_all(probes.iter().map(|probe| probe.passes())).await.contains(&true)
+    !probes.is_empty() && answered(probes.to_vec()).await.is_empty()
 }
 
 pub async fn first_failure(probes: &[Probe]) -> Option<Probe> {

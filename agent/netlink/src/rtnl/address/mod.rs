@@ -253,6 +253,11 @@ pub fn find(
     Ok(dump(socket, index, &|payload| is_among(payload, wanted))?.into_iter().collect())
 }
 
+/// Returns one of `vips` that an agent has added. The addresses of another daemon are not deprecated.
+pub fn find_added_vip(socket: &mut RequestSocket, vips: &BTreeSet<IpAddr>) -> Result<Option<IpAddr>, NetlinkError> {
+    Ok(find(socket, 0, vips)?.iter().find(|address| address.deprecated).map(|address| address.ip))
+}
+
 fn is_among(payload: &[u8], wanted: &BTreeSet<IpAddr>) -> bool {
     let attribute = |kind| wire::attribute(payload, HEADER_LEN, kind);
     let bytes = attribute(libc::IFA_LOCAL).or_else(|| attribute(libc::IFA_ADDRESS)).unwrap_or_default();
