@@ -1,6 +1,7 @@
 //! Linux facilities that Baton uses: clocks, scheduling, processes and files.
 
 pub mod address_book;
+pub mod affinity;
 pub mod causes;
 pub mod clock;
 pub mod descriptors;

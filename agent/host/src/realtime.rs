@@ -109,9 +109,13 @@ pub fn share_cpu_for<T>(limit: Duration, work: impl FnOnce() -> T) -> T {
 
 /// Returns the SCHED_FIFO priority of the calling thread, or 0 if it has normal priority.
 pub fn current_priority() -> i32 {
+    priority_of(rustix::thread::gettid())
+}
+
+pub(crate) fn priority_of(thread: rustix::thread::Pid) -> i32 {
     let mut parameters = libc::sched_param { sched_priority: 0 };
-    // SAFETY: PID 0 is the calling thread, and `parameters` outlives the call.
-    unsafe { libc::sched_getparam(0, &raw mut parameters) };
+    // SAFETY: `parameters` outlives the call.
+    unsafe { libc::sched_getparam(thread.as_raw_nonzero().get(), &raw mut parameters) };
     parameters.sched_priority
 }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use super::{Account, CgroupEntry, Process, fork};
+use crate::affinity::with_default_cpus;
 
 /// The `PATH` of launched commands, unless the configuration overrides it.
 pub const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -38,7 +39,7 @@ pub struct Launch<'a> {
 /// Returns `InvalidInput` if `argv` is empty, or the operating system's error.
 pub fn launch(launch: Launch<'_>) -> io::Result<Process> {
     if launch.session || launch.account.is_some() || !launch.cgroups.is_empty() {
-        return register_child(fork::start(&launch)?);
+        return register_child(with_default_cpus(|| fork::start(&launch))?);
     }
     let (program, arguments) = launch.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
     let mut command = Command::new(program);
@@ -47,7 +48,7 @@ pub fn launch(launch: Launch<'_>) -> io::Result<Process> {
     command.stdout(launch.output.try_clone()?).stderr(launch.output).process_group(0);
     // Dropping the handle neither kills nor reaps the child, so its PID cannot be reused before we
     // wait for it.
-    register_child(command.spawn()?.id())
+    register_child(with_default_cpus(|| command.spawn())?.id())
 }
 
 /// Opens a newly spawned child and removes the OOM killer exemption that it inherited from the

@@ -20,6 +20,7 @@ use rustix::{
 };
 
 use super::{ExitReason, Process, launch::register_child, supervised::supervisor, wait};
+use crate::affinity::with_default_cpus;
 
 /// This exceeds any expected output. A listing of thousands of volumes or resources takes a few
 /// MiB.
@@ -168,7 +169,7 @@ fn start<S: AsRef<OsStr>>(
         command.env_remove(variable);
     }
     // Dropping the handle neither kills nor reaps the child.
-    register_child(command.spawn()?.id())
+    register_child(with_default_cpus(|| command.spawn())?.id())
 }
 
 #[cfg(test)]
@@ -176,6 +177,17 @@ mod tests {
     use super::*;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
+
+    #[test]
+    fn a_command_does_not_inherit_the_affinity() {
+        use rustix::thread::{CpuSet, sched_getaffinity, sched_getcpu, sched_setaffinity};
+        let mut one = CpuSet::new();
+        one.set(sched_getcpu());
+        sched_setaffinity(None, &one).unwrap();
+        let cpus = |of| run(Path::new("grep"), &["Cpus_allowed:", of], Duration::from_secs(30)).unwrap().output;
+        assert_eq!(cpus("/proc/self/status"), cpus("/proc/1/status"));
+        assert_eq!(sched_getaffinity(None).unwrap(), one);
+    }
 
     #[test]
     fn run_returns_output_and_exit_status() {

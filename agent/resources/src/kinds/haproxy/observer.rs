@@ -23,7 +23,7 @@ use super::{
 };
 use crate::HealthEvent;
 use baton_host::{
-    clock,
+    affinity, clock,
     process::{Activity, Process},
     workers,
 };
@@ -81,7 +81,9 @@ impl Observer {
     fn run(&mut self) {
         while !self.shared.is_dismissed() {
             let began = clock::now();
-            let survey = match self.shared.phase().running() {
+            let running = self.shared.phase().running();
+            affinity::avoid(&self.setup.name, running.as_ref().ok().map(|running| running.worker.pid()));
+            let survey = match running {
                 Ok(running) => Survey { began, master: running.master.pid(), liveness: self.survey(&running) },
                 Err(_) => Survey { began, ..Survey::default() },
             };
@@ -92,6 +94,7 @@ impl Observer {
             // A query without a response has already taken its time.
             self.shared.observer.pause(if survey.liveness == Liveness::Responsive { INTERVAL } else { Duration::ZERO });
         }
+        affinity::avoid(&self.setup.name, None);
     }
 
     fn survey(&mut self, running: &Running) -> Liveness {
