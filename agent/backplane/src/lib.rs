@@ -2,7 +2,9 @@
 //! channel, and the tunnel for forwarded packets.
 
 pub mod channel;
+mod cipher;
 pub mod heartbeat;
+pub mod quiet;
 pub mod responder;
 pub mod signature;
 pub mod tunnel;

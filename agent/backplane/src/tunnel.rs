@@ -47,16 +47,12 @@ impl TunnelSocket {
     /// The kernel prefers this connected socket to the heartbeat sockets, so the BPF programs must be
     /// handling the heartbeats.
     pub fn connect(local: SocketAddr, peer: SocketAddr) -> io::Result<Self> {
-        let socket = Socket::new(Domain::for_address(local), Type::DGRAM.nonblocking(), Some(Protocol::UDP))?;
-        socket.set_reuse_port(true)?;
+        let socket = connect_shared(local, peer)?;
         // Smaller queues only lose packets sooner.
         sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_QUEUE_BYTES).ok();
         sockopt::set_socket_send_buffer_size_force(&socket, SEND_QUEUE_BYTES).ok();
-        vrf::enter(&socket, local.ip())?;
-        socket.bind(&local.into())?;
-        socket.connect(&peer.into())?;
         let segments = if set_segment_size(&socket, DATAGRAM_BYTES).is_ok() { SEGMENTS_MAX } else { 1 };
-        Ok(Self { socket: socket.into(), incoming: Reassembly::default(), outgoing: Vec::new(), segments })
+        Ok(Self { socket, incoming: Reassembly::default(), outgoing: Vec::new(), segments })
     }
 
     /// Sends a frame without blocking, and leaves something else in its buffer.
@@ -87,6 +83,16 @@ impl TunnelSocket {
             }
         }
     }
+}
+
+/// Opens a non-blocking socket for one peer on a port that other sockets have too.
+pub(crate) fn connect_shared(local: SocketAddr, peer: SocketAddr) -> io::Result<UdpSocket> {
+    let socket = Socket::new(Domain::for_address(local), Type::DGRAM.nonblocking(), Some(Protocol::UDP))?;
+    socket.set_reuse_port(true)?;
+    vrf::enter(&socket, local.ip())?;
+    socket.bind(&local.into())?;
+    socket.connect(&peer.into())?;
+    Ok(socket.into())
 }
 
 /// The receiver does not use the matching `UDP_GRO`, which would also merge heartbeats before BPF sees them.

@@ -30,6 +30,8 @@ pub enum Kind {
     Beacon = 4,
     /// A part of a frame in the tunnel that the receiver still has to segment or to checksum.
     OffloadedTunnel = 5,
+    /// A message that waits until its receiver looks for it.
+    Quiet = 6,
 }
 
 impl Kind {

@@ -49,8 +49,12 @@ impl Protocol {
     pub const REUNION: Self = Self(15);
     /// Adds the message with the SYNs that a gate has dropped, and offloads in the tunnel.
     pub const LATE_SYNS: Self = Self(16);
+    /// Adds the early copies of changes to connections.
+    pub const EARLY_COPIES: Self = Self(17);
+    /// Lets heartbeats use the paths in turn.
+    pub const ALTERNATION: Self = Self(18);
     /// The version of this build.
-    pub const CURRENT: Self = Self::LATE_SYNS;
+    pub const CURRENT: Self = Self::ALTERNATION;
 }
 
 /// The fields that represent the version in a report.

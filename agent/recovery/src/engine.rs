@@ -137,12 +137,13 @@ impl<A: Agent> Engine<A> {
     /// Handles a message from a peer. An invalid message counts as lost.
     pub fn receive_message(&mut self, now: Nanos, peer: VoterId, bytes: &[u8]) {
         let Some((header, sections)) = message::decode(bytes) else { return };
-        if matches!(header.kind, Kind::Ack | Kind::Restart) {
+        if matches!(header.kind, Kind::Ack | Kind::AckWithCopies | Kind::Restart) {
             if self.senders.get_mut(&peer).is_some_and(|(_, sender)| sender.receive(now, header)) {
                 self.need_listings.insert(peer);
             }
             return;
         }
+        self.receive_copies();
         let (is_in_sequence, reply) = self.receivers.entry(peer).or_default().receive(header, bytes.len());
         // A VIP that this node does not have yet is kept too, because it may get it by a reload.
         if is_in_sequence {
@@ -152,6 +153,17 @@ impl<A: Agent> Engine<A> {
         }
         if let Some(reply) = reply {
             self.agent.send(peer, &reply.encode());
+        }
+    }
+
+    fn receive_copies(&mut self) {
+        for (peer, bytes) in self.agent.take_early() {
+            if let Some((header, sections)) = message::decode(&bytes)
+                && self.receivers.get_mut(&peer).is_some_and(|receiver| receiver.receive_copy(header))
+            {
+                // The stream will count what does not fit.
+                sections.iter().for_each(|section| _ = self.replicas.apply(peer, section));
+            }
         }
     }
 
@@ -193,6 +205,9 @@ impl<A: Agent> Engine<A> {
     /// Does the work that is due, and returns the time of the next step.
     pub fn step(&mut self, now: Nanos, source: &mut impl Source, network: &mut impl Network) -> Option<Nanos> {
         let has_changes = self.track(now, source);
+        if self.groups.iter().any(|group| group.role != GateRole::Closed && !group.recovered) {
+            self.receive_copies();
+        }
         let reset_at = self.reset(now, network);
         self.scan_if_due(now, source);
         let is_batch_due = match self.batch_at {
@@ -200,7 +215,7 @@ impl<A: Agent> Engine<A> {
             None => true,
         };
         if is_batch_due || !self.need_listings.is_empty() {
-            let is_busy = self.queue_batches() || has_changes;
+            let is_busy = self.queue_batches(now) || has_changes;
             self.queue_listings();
             self.batch_at = if is_busy { Some(now + BATCH_INTERVAL) } else { None };
         }
@@ -322,7 +337,7 @@ impl<A: Agent> Engine<A> {
     fn stop_tracking(&mut self, index: usize) {
         self.groups[index].recovered = false;
         self.groups[index].unnotified.clear();
-        self.queue_batch(index);
+        self.queue_batch(index, None);
         let group = &self.groups[index];
         for vip in &group.config.vips {
             self.replicas.keep_own(self.me, *vip, group.epoch, self.tracker.stop(*vip).unwrap_or_default());
@@ -378,7 +393,7 @@ impl<A: Agent> Engine<A> {
 
     /// Queues the changes of all open groups, and returns whether there were any. A bulk move causes a step for each
     /// group, so this must not visit every VIP.
-    fn queue_batches(&mut self) -> bool {
+    fn queue_batches(&mut self, now: Nanos) -> bool {
         let changed = self.tracker.take_changed();
         let changed: BTreeSet<usize> = changed.iter().filter_map(|vip| self.group_of.get(vip).copied()).collect();
         let mut has_queued = false;
@@ -388,25 +403,29 @@ impl<A: Agent> Engine<A> {
                 continue;
             }
             let tenure = Some(group.tenure());
-            if std::mem::replace(&mut group.queued, tenure) != tenure || changed.contains(&index) {
-                has_queued |= self.queue_batch(index);
+            let is_same_tenure = std::mem::replace(&mut group.queued, tenure) == tenure;
+            if !is_same_tenure || changed.contains(&index) {
+                has_queued |= self.queue_batch(index, is_same_tenure.then_some(now));
             }
         }
         has_queued
     }
 
-    /// Queues the changes of a group for its other nodes, and returns whether there were any.
-    fn queue_batch(&mut self, index: usize) -> bool {
+    /// Queues the changes of a group for its other nodes, and returns whether there were any. With
+    /// `copy_at`, they may go ahead as an early copy.
+    fn queue_batch(&mut self, index: usize, copy_at: Option<Nanos>) -> bool {
         let group = &self.groups[index];
-
         let batch = |vip: &IpAddr| Some(self.tracker.get_mut(*vip)?.take_batch(group.tenure()));
         let sections: Vec<_> = group.config.vips.iter().filter_map(batch).flatten().collect();
-        for (peer, (_, sender)) in &mut self.senders {
-            if group.config.nodes.contains(peer) {
-                sender.push_changes(&sections);
-            }
+        if sections.is_empty() {
+            return false;
         }
-        !sections.is_empty()
+        for (peer, (_, sender)) in self.senders.iter_mut().filter(|(peer, _)| group.config.nodes.contains(peer)) {
+            let mut send_copy = || sender.early_copy(&sections).is_some_and(|copy| self.agent.send_early(*peer, &copy));
+            let copied_at = copy_at.filter(|_| send_copy());
+            sender.push_changes(&sections, copied_at);
+        }
+        true
     }
 
     fn queue_listings(&mut self) {

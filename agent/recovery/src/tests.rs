@@ -22,6 +22,7 @@ use crate::{
     tracker::Source,
 };
 
+mod early_copies;
 mod interruptions;
 
 use interruptions::LimitedClient;
@@ -58,6 +59,9 @@ struct AgentState {
     gate: (Epoch, GateRole),
     lacks_lease: bool,
     outbox: Vec<(VoterId, Vec<u8>)>,
+    /// The early copies that this node has sent, if it can send any, and those that wait for it.
+    sent_early: Option<Vec<(VoterId, Vec<u8>)>>,
+    early: Vec<(VoterId, Vec<u8>)>,
     reports: Vec<Report>,
 }
 
@@ -72,6 +76,14 @@ impl Agent for Rc<RefCell<AgentState>> {
 
     fn send(&self, peer: VoterId, message: &[u8]) {
         self.borrow_mut().outbox.push((peer, message.to_vec()));
+    }
+
+    fn send_early(&mut self, peer: VoterId, message: &[u8]) -> bool {
+        self.borrow_mut().sent_early.as_mut().map(|sent| sent.push((peer, message.to_vec()))).is_some()
+    }
+
+    fn take_early(&mut self) -> Vec<(VoterId, Vec<u8>)> {
+        std::mem::take(&mut self.borrow_mut().early)
     }
 
     fn report(&self, report: Report) {

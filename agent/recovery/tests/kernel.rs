@@ -85,6 +85,14 @@ impl Agent for FakeAgent {
         self.1.peer.get().unwrap().deliver(self.0, Bytes::copy_from_slice(message));
     }
 
+    fn send_early(&mut self, _peer: VoterId, _message: &[u8]) -> bool {
+        false
+    }
+
+    fn take_early(&mut self) -> Vec<(VoterId, Vec<u8>)> {
+        Vec::new()
+    }
+
     fn report(&self, report: Report) {
         self.1.reports.lock().unwrap().push(report);
     }

@@ -1,5 +1,7 @@
 //! Connects [`baton_recovery`], which resets a failed owner's TCP connections, to the rest of the agent.
 
+mod early_copies;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
@@ -8,6 +10,7 @@ use std::{
 
 use tokio::sync::mpsc;
 
+use self::early_copies::EarlyCopies;
 use crate::{
     components::{Action, Component, Context, Event},
     configuration::active::ActiveConfig,
@@ -49,6 +52,7 @@ impl Outbox {
 struct AgentAccess {
     tables: Arc<Tables>,
     outbox: mpsc::Sender<(VoterId, Vec<u8>)>,
+    copies: EarlyCopies,
     node: NodeHandle,
 }
 
@@ -65,6 +69,15 @@ impl Agent for AgentAccess {
         drop(self.outbox.try_send((peer, message.to_vec())));
     }
 
+    fn send_early(&mut self, peer: VoterId, message: &[u8]) -> bool {
+        let is_understood = self.node.latest().is_some_and(|it| it.supports(peer, Protocol::EARLY_COPIES));
+        is_understood && self.copies.send(peer, message)
+    }
+
+    fn take_early(&mut self) -> Vec<(VoterId, Vec<u8>)> {
+        self.copies.receive()
+    }
+
     fn report(&self, report: Report) {
         self.node.emit(Event::ConnectionsReset(report));
     }
@@ -79,7 +92,12 @@ pub fn start(parts: &Parts) -> io::Result<(Recovery, Outbox)> {
         connections_max: CONNECTIONS_MAX,
         realtime: active.config.this.realtime,
     };
-    let agent = AgentAccess { tables: parts.kernel.tables(), outbox, node: parts.node.clone() };
+    let agent = AgentAccess {
+        tables: parts.kernel.tables(),
+        outbox,
+        copies: EarlyCopies::new(parts)?,
+        node: parts.node.clone(),
+    };
     let recovery = Recovery::start(settings, agent, parts.kernel.take_late_syns().map(|syns| syns.0))?;
     recovery.set_groups(tracked_groups(&active));
     Ok((recovery, Outbox(messages)))

@@ -26,6 +26,7 @@ use socket2::{SockFilter, SockRef};
 use super::conntrack::{self, COUNT};
 use crate::{
     error::{NetlinkError, UNDECODABLE, setup_error},
+    nftables::Nftables,
     transport::{NetlinkSocket, set_receive_queue, wire},
 };
 
@@ -63,6 +64,16 @@ pub enum Phase {
 /// Returns whether the conntrack module is loaded.
 pub fn is_available() -> bool {
     Path::new(COUNT).exists()
+}
+
+/// Returns whether the calling thread's network namespace has a NAT chain in nftables or in legacy iptables.
+pub fn has_nat_rules() -> bool {
+    let has_nat_table = |file: &str| {
+        let tables = fs::read_to_string(Path::new("/proc/thread-self/net").join(file));
+        tables.is_ok_and(|tables| tables.lines().any(|table| table == "nat"))
+    };
+    ["ip_tables_names", "ip6_tables_names"].into_iter().any(has_nat_table)
+        || Nftables::open().and_then(|mut nftables| nftables.has_nat_chain()).unwrap_or(false)
 }
 
 /// Calls `visit` for each translated connection of the calling thread's network namespace.

@@ -10,8 +10,8 @@ pub use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage,
     nftables::{
-        DataAttribute, GenMessage, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage, SetElementAttribute,
-        SetElementList, SetElementMessage, TableAttribute, TableMessage,
+        ChainMessage, DataAttribute, GenMessage, ListAttribute, NfTablesMessage, RuleAttribute, RuleMessage,
+        SetElementAttribute, SetElementList, SetElementMessage, TableAttribute, TableMessage,
     },
 };
 use netlink_sys::protocols::NETLINK_NETFILTER;
@@ -33,6 +33,7 @@ const HEADER_LEN: usize = 4;
 /// Attributes from linux/netfilter/nf_tables.h.
 const GEN_ID: u16 = 1;
 const TABLE_NAME: u16 = 1;
+const CHAIN_TYPE: u16 = 7;
 const SET_ELEM_LIST_ELEMENTS: u16 = 3;
 const SET_ELEM_KEY: u16 = 1;
 const DATA_VALUE: u16 = 1;
@@ -109,6 +110,17 @@ impl Nftables {
             tables.push(Table { family, name: String::from_utf8_lossy(name).trim_end_matches('\0').to_owned() });
         })?;
         Ok(tables)
+    }
+
+    /// Returns whether any table has a chain of the type `nat`.
+    pub fn has_nat_chain(&mut self) -> Result<bool, NetlinkError> {
+        let body = NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() });
+        let request = NetfilterMessage::new(NetfilterHeader::new(Family::Unspec, 0, 0), body);
+        let mut is_found = false;
+        self.0.dump(request.message_type(), &request, OBJECT, |_, chain| {
+            is_found |= wire::attribute(chain, HEADER_LEN, CHAIN_TYPE) == Some(b"nat\0");
+        })?;
+        Ok(is_found)
     }
 
     /// Returns a table's attributes and rules as opaque bytes, which are empty if it does not exist.

@@ -21,7 +21,7 @@ use crate::{
     tracker::Source,
 };
 
-/// How often an owner checks whether the conntrack module has been loaded.
+/// How often an owner checks whether the machine has begun to translate addresses.
 const CONNTRACK_CHECK_INTERVAL: Nanos = 2_000 * MILLISECOND;
 
 #[derive(Default)]
@@ -29,10 +29,13 @@ pub struct KernelSource {
     vips: BTreeSet<IpAddr>,
     /// `None` if there are no VIPs.
     sockets: Option<Result<SocketEvents, String>>,
-    /// `None` while this node tracks no VIP, or conntrack is not loaded.
+    /// `None` while this node tracks no VIP, or the machine has no NAT.
     translations: Option<Result<TranslationEvents, String>>,
     /// Whether a VIP has had a translated connection since the subscription began.
     has_translations: bool,
+    /// Whether a scan has found one, which needs no NAT rule if tc or Open vSwitch translates.
+    has_listed_translation: bool,
+    check_at: Nanos,
     needs_scan: bool,
     has_warned: bool,
 }
@@ -50,14 +53,18 @@ impl KernelSource {
         *self = Self { vips, sockets, ..Self::default() };
     }
 
-    /// Subscribes to conntrack while `is_tracking`, and returns when to call this again. The kernel
+    /// Subscribes to conntrack while `is_tracking` on a machine with NAT, and returns when to call this again. The kernel
     /// creates events for all connections of the machine while anyone listens.
     pub fn reconcile(&mut self, now: Nanos, is_tracking: bool) -> Option<Nanos> {
         if !is_tracking {
-            (self.translations, self.has_translations) = (None, false);
+            (self.translations, self.has_translations, self.check_at) = (None, false, 0);
         } else if self.translations.is_none() {
-            if !translations::is_available() {
-                return Some(now + CONNTRACK_CHECK_INTERVAL);
+            if now < self.check_at {
+                return Some(self.check_at);
+            }
+            if !(translations::is_available() && (self.has_listed_translation || translations::has_nat_rules())) {
+                self.check_at = now + CONNTRACK_CHECK_INTERVAL;
+                return Some(self.check_at);
             }
             self.translations = Some(TranslationEvents::open().map_err(|error| error.to_string()));
             self.needs_scan = true;
@@ -91,6 +98,7 @@ impl KernelSource {
                 visit(Connection::new(server, client), Endpoint::Translated);
             }
         })?;
+        self.has_listed_translation = found;
         if found {
             self.note_translation();
         }

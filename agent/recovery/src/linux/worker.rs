@@ -238,7 +238,8 @@ impl Worker {
                 capture_end,
                 courier_at,
                 source.reconcile(now, engine.is_tracking()),
-                (!is_status_due).then_some(status_at),
+                // The next batch is due sooner than the status must be.
+                (!is_status_due && engine.awaits_changes()).then_some(status_at),
             ];
             let mut awaited = Vec::new();
             if engine.awaits_changes() {

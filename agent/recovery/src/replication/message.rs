@@ -38,6 +38,8 @@ pub enum Kind {
     Ack = 2,
     /// Asks for a new session.
     Restart = 3,
+    /// An `Ack` from a receiver that has had an early copy since its last one.
+    AckWithCopies = 4,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,7 +123,8 @@ pub fn encode_sections(
 /// Decodes a message. Returns `None` if any part of it is invalid.
 pub fn decode(bytes: &[u8]) -> Option<(Header, Vec<Section>)> {
     let mut rest = bytes.strip_prefix(&[MAGIC])?;
-    let kind = *[Kind::Update, Kind::Probe, Kind::Ack, Kind::Restart].get(usize::from(rest.try_get_u8().ok()?))?;
+    let kind = *[Kind::Update, Kind::Probe, Kind::Ack, Kind::Restart, Kind::AckWithCopies]
+        .get(usize::from(rest.try_get_u8().ok()?))?;
     let header = Header { kind, session: rest.try_get_u64().ok()?, sequence: rest.try_get_u64().ok()? };
     let mut sections = Vec::new();
     while !rest.is_empty() {

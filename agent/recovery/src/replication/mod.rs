@@ -12,6 +12,11 @@
 //!                          ◄─   Ack(session, n)      after 16 KiB, or in reply to a probe
 //!                          ◄─   Restart(session)     after a gap, or if the session is unknown
 //! ```
+//!
+//! The stream wakes the real-time thread of both nodes. Each batch therefore also goes ahead as an *early copy*: a
+//! datagram that the receiver reads only when it is awake anyway, which it is before any takeover. While its
+//! acknowledgments show that the copies arrive, the stream collects the batches for a while. It repeats all of them
+//! in order, so a lost or repeated copy has no lasting effect.
 
 pub mod message;
 pub mod receiver;

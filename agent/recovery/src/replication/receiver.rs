@@ -10,6 +10,7 @@ pub struct Receiver {
     /// The current session, and the sequence number of its last update.
     position: Option<(u64, u64)>,
     unacknowledged_bytes: usize,
+    has_copies: bool,
 }
 
 impl Receiver {
@@ -28,6 +29,15 @@ impl Receiver {
             return (true, None);
         }
         self.unacknowledged_bytes = 0;
-        (true, Some(Header { kind: Kind::Ack, ..header }))
+        let kind = if std::mem::take(&mut self.has_copies) { Kind::AckWithCopies } else { Kind::Ack };
+        (true, Some(Header { kind, ..header }))
+    }
+
+    /// Handles an early copy, which has the sequence number of the last update before it. Returns whether the stream
+    /// has yet to bring its sections.
+    pub fn receive_copy(&mut self, header: Header) -> bool {
+        let Some((_, sequence)) = self.position.filter(|(session, _)| *session == header.session) else { return false };
+        self.has_copies = true;
+        header.sequence >= sequence
     }
 }

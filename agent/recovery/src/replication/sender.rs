@@ -17,6 +17,10 @@ const BACKLOG_BYTES: usize = 4 << 20;
 /// How long a message may stay unacknowledged before a probe is sent. This reveals a lost update
 /// even if no other follows it.
 const PROBE_INTERVAL: Nanos = 200 * MILLISECOND;
+/// How long the stream holds back changes that have gone ahead as early copies.
+const HOLD_TIME: Nanos = 500 * MILLISECOND;
+/// A larger batch has no early copy. With its headers, a copy fits the smallest MTU of IPv6.
+const COPY_BYTES_MAX: usize = 1_100;
 
 #[derive(Debug)]
 pub struct Sender {
@@ -30,6 +34,9 @@ pub struct Sender {
     /// The sequence number and size of each unacknowledged update.
     in_flight: VecDeque<(u64, usize)>,
     probe_at: Option<Nanos>,
+    do_copies_arrive: bool,
+    /// When the queue must be sent, if all of it has gone ahead as early copies.
+    held_until: Option<Nanos>,
 }
 
 impl Sender {
@@ -43,6 +50,8 @@ impl Sender {
             backlog_bytes: 0,
             in_flight: VecDeque::new(),
             probe_at: Some(0),
+            do_copies_arrive: false,
+            held_until: None,
         }
     }
 
@@ -59,6 +68,7 @@ impl Sender {
             self.restart();
             return false;
         }
+        self.do_copies_arrive = reply.kind == Kind::AckWithCopies;
         self.in_flight.retain(|(sequence, _)| *sequence > reply.sequence);
         self.probe_at = (!self.in_flight.is_empty()).then_some(now + PROBE_INTERVAL);
         !std::mem::replace(&mut self.is_open, true)
@@ -67,13 +77,24 @@ impl Sender {
     /// Queues the listing with which a session begins. The limit of the table bounds its size.
     pub fn push_listing(&mut self, sections: Vec<Bytes>) {
         self.queue.extend(sections.into_iter().map(|section| (section, 0)));
+        self.held_until = None;
     }
 
-    /// Queues changes. Without an open session they are dropped, because the listing will have them.
-    pub fn push_changes(&mut self, sections: &[Bytes]) {
+    /// Returns the early copy of a batch that is about to be pushed, if it can have one.
+    pub fn early_copy(&self, sections: &[Bytes]) -> Option<Vec<u8>> {
+        let fits = sections.iter().map(Bytes::len).sum::<usize>() <= COPY_BYTES_MAX;
+        let is_next = self.queue.is_empty() || self.held_until.is_some();
+        (self.is_open && fits && is_next).then(|| [self.header(Kind::Update), sections.concat()].concat())
+    }
+
+    /// Queues changes. Without an open session they are dropped, because the listing will have them. `copied_at` is
+    /// when their early copy was sent.
+    pub fn push_changes(&mut self, sections: &[Bytes], copied_at: Option<Nanos>) {
         if !self.is_open {
             return;
         }
+        let may_wait = self.do_copies_arrive && self.backlog_bytes < UPDATE_BYTES - COPY_BYTES_MAX;
+        self.held_until = copied_at.filter(|_| may_wait).map(|now| self.held_until.unwrap_or(now + HOLD_TIME));
         self.backlog_bytes += sections.iter().map(Bytes::len).sum::<usize>();
         self.queue.extend(sections.iter().map(|section| (section.clone(), section.len())));
         if self.backlog_bytes > BACKLOG_BYTES {
@@ -87,7 +108,11 @@ impl Sender {
             self.probe_at = Some(now + PROBE_INTERVAL);
             return Some(self.header(Kind::Probe));
         }
-        if self.queue.is_empty() || self.in_flight.iter().map(|(_, bytes)| bytes).sum::<usize>() >= WINDOW_BYTES {
+        self.held_until.take_if(|until| now >= *until);
+        if self.queue.is_empty()
+            || self.held_until.is_some()
+            || self.in_flight.iter().map(|(_, bytes)| bytes).sum::<usize>() >= WINDOW_BYTES
+        {
             return None;
         }
         self.sequence += 1;
@@ -104,7 +129,7 @@ impl Sender {
     }
 
     pub fn next_deadline(&self) -> Option<Nanos> {
-        self.probe_at
+        self.probe_at.into_iter().chain(self.held_until).min()
     }
 
     /// Drops what is queued, and opens a new session.
@@ -127,7 +152,7 @@ mod tests {
         assert!(sender.receive(0, Header { kind: Kind::Ack, session: 1, sequence: 0 }));
         let (section, mut sent) = ([Bytes::from(vec![0; 1000])], 0);
         for _ in 0..BACKLOG_BYTES / 1000 + 100 {
-            sender.push_changes(&section);
+            sender.push_changes(&section, None);
             sent += std::iter::from_fn(|| sender.next_message(0)).map(|message| message.len()).sum::<usize>();
         }
         assert!((WINDOW_BYTES..WINDOW_BYTES + UPDATE_BYTES).contains(&sent), "{sent}");
