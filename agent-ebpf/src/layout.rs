@@ -271,13 +271,14 @@ pub struct GateGroup {
 
 /// What the gate passed for one group in one epoch. The row index is [`tenure_row`].
 #[repr(C)]
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TenureRow {
     /// The epoch that the row describes. Rows are reused, so it is set together with the role.
     pub epoch: Word,
     pub first_answer: Word,
     pub last_answer: Word,
     pub first_flow: Word,
+    /// Later times are in the words of the [CPUs](crate::last_flow).
     pub last_flow: Word,
     /// Until this time, the new owner waits for the old owner's list of the connectionless flows
     /// that it keeps.

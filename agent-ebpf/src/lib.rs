@@ -16,6 +16,7 @@ compile_error!("Baton's heartbeat layout is little-endian and read in place");
 pub mod connections;
 pub mod histogram;
 pub mod index;
+pub mod last_flow;
 pub mod late_syn;
 pub mod layout;
 pub mod lease;

@@ -3,7 +3,8 @@
 //!
 //! `cargo xtask bpf` builds them for `bpfel-unknown-none`. They need bounded loops and the boot
 //! clock (Linux 5.10). The programs that receive heartbeats also need atomic exchange (5.12) and,
-//! with XDP, `bpf_xdp_load_bytes` (5.18). The agent has fallbacks for kernels without these two.
+//! with XDP, `bpf_xdp_load_bytes` (5.18). The agent has fallbacks for kernels without these two,
+//! and a second object without the heartbeats.
 #![no_std]
 #![no_main]
 

@@ -68,11 +68,12 @@ pub fn receive<'a>(
         // The acknowledgment is signed with the key that verified the heartbeat, because the sender
         // certainly has that key.
         key = [control.other_key[0].load(), control.other_key[1].load()];
-        if key == [0, 0] || tag(key, words) != words[8] {
+        if key == [0, 0] || tag(key, reloaded(words)) != words[8] {
             counters.forged.add(1);
             return Verdict::Consumed;
         }
     }
+    let heartbeat = Heartbeat::read(reloaded(words));
     if link != arrival {
         counters.miswired.add(1);
     }
@@ -91,7 +92,7 @@ pub fn receive<'a>(
             if let Some(row) = peer.links.get(masked(link, LINK_MASK)) {
                 row.acks_sent.add(1);
             }
-            acknowledge(words, key, heartbeat.to, control.incarnation.load());
+            acknowledge(reloaded(words), key, heartbeat.to, control.incarnation.load());
             Verdict::Acknowledge
         }
         KIND_ACK => {
@@ -103,6 +104,12 @@ pub fn receive<'a>(
             Verdict::Consumed
         }
     }
+}
+
+/// Makes the compiler read the words again. It would keep copies of them on the small BPF stack.
+#[inline(always)]
+fn reloaded(words: &mut Words) -> &mut Words {
+    core::hint::black_box(words)
 }
 
 /// Accepts a heartbeat, unless the same or a later one was accepted on its link. A rejected

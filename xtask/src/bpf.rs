@@ -27,7 +27,12 @@ use crate::{
 const OBJECT_DIR: &str = "agent/kernel/programs";
 /// The object with the gate, the heartbeats and steering.
 const DATAPATH: &str = "baton-programs";
-const OBJECTS: [&str; 2] = [DATAPATH, "baton-tracker"];
+/// The file, the binary target and the features of each object.
+const OBJECTS: [(&str, &str, &str); 3] = [
+    (DATAPATH, DATAPATH, "programs"),
+    ("baton-programs-no-exchange", DATAPATH, "programs,no-exchange"),
+    ("baton-tracker", "baton-tracker", "programs"),
+];
 const PROVENANCE_FILE: &str = "made-from";
 
 /// Options of `bpf`.
@@ -46,8 +51,8 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
 fn write() -> Result<()> {
     let dir = root().join(OBJECT_DIR);
     fs::create_dir_all(&dir)?;
-    for name in OBJECTS {
-        let object = compile(name, "programs")?;
+    for (name, target, features) in OBJECTS {
+        let object = compile(target, features)?;
         fs::write(dir.join(name), &object)?;
         eprintln!("bpf: {OBJECT_DIR}/{name}, {} KiB", object.len() / 1_024);
     }
@@ -67,14 +72,14 @@ pub fn check() -> Result<()> {
         sources(&kept) == sources(&current),
         "agent-ebpf has changed since its object was compiled; run `cargo xtask bpf`"
     );
-    let compiled = OBJECTS.iter().map(|name| compile(name, "programs")).collect::<Result<Vec<_>>>()?;
+    let compiled = OBJECTS.iter().map(|(_, target, features)| compile(target, features)).collect::<Result<Vec<_>>>()?;
     if kept != current {
         eprintln!(
             "bpf: the digest of the sources matches; the bytes would differ, because the objects come from:\n{kept}"
         );
         return Ok(());
     }
-    for (name, compiled) in OBJECTS.iter().zip(compiled) {
+    for ((name, ..), compiled) in OBJECTS.iter().zip(compiled) {
         ensure!(
             sections_without_btf(&fs::read(dir.join(name))?)? == sections_without_btf(&compiled)?,
             "{OBJECT_DIR}/{name} does not match its sources; run `cargo xtask bpf`"

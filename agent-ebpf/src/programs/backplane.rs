@@ -3,10 +3,11 @@
 
 use core::mem::MaybeUninit;
 
+use aya_ebpf::{helpers::generated::bpf_ktime_get_boot_ns, programs::TcContext};
+#[cfg(not(feature = "no-exchange"))]
 use aya_ebpf::{
-    helpers::generated::bpf_ktime_get_boot_ns,
     macros::{classifier, xdp},
-    programs::{TcContext, XdpContext},
+    programs::XdpContext,
 };
 use baton_ebpf::{
     layout::{Control, Counters},
@@ -117,7 +118,7 @@ fn is_not_heartbeat<F: Frame>(frame: &F, control: &Control, port_at: usize) -> b
 }
 
 #[inline(always)]
-fn ingress<F: Frame>(frame: &F, is_tunnel: bool) -> F::Action {
+pub fn ingress<F: Frame>(frame: &F, is_tunnel: bool) -> F::Action {
     let Some(control) = CONTROL.get(0) else {
         return frame.pass();
     };
@@ -228,7 +229,7 @@ fn fix_udp_checksum<F: Frame>(frame: &F, udp: &Udp, check: u16, mut from: [u64; 
 }
 
 #[inline(always)]
-fn egress(frame: &TcContext, is_tunnel: bool) -> i32 {
+pub fn egress(frame: &TcContext, is_tunnel: bool) -> i32 {
     match sign(frame, is_tunnel) {
         Some(counters) => {
             counters.signed.add(1);
@@ -277,31 +278,36 @@ fn sign(frame: &TcContext, is_tunnel: bool) -> Option<&'static Counters> {
     COUNTERS.get(link(control, frame.ifindex()) as u32)
 }
 
-/// tc ingress of a backplane link.
+/// tc ingress of a backplane link that has no gate.
+#[cfg(not(feature = "no-exchange"))]
 #[classifier]
 pub fn beat_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx, false)
 }
 
 /// The XDP variant of `beat_ingress`, which runs in the driver.
+#[cfg(not(feature = "no-exchange"))]
 #[xdp]
 pub fn beat_xdp(ctx: XdpContext) -> u32 {
     ingress(&ctx, false)
 }
 
-/// tc egress of a backplane link.
+/// tc egress of a backplane link that is not client-facing.
+#[cfg(not(feature = "no-exchange"))]
 #[classifier]
 pub fn beat_egress(ctx: TcContext) -> i32 {
     egress(&ctx, false)
 }
 
 /// `beat_ingress` for a link without an Ethernet header.
+#[cfg(not(feature = "no-exchange"))]
 #[classifier]
 pub fn beat_ip_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx, true)
 }
 
 /// `beat_egress` for a link without an Ethernet header.
+#[cfg(not(feature = "no-exchange"))]
 #[classifier]
 pub fn beat_ip_egress(ctx: TcContext) -> i32 {
     egress(&ctx, true)

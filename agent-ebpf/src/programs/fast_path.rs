@@ -131,7 +131,7 @@ pub fn decide(frame: &TcContext, control: &Control) -> i32 {
     match cached.flow_owner() {
         FLOW_SOCKET => {}
         FLOW_LOCAL if role == ROLE_OWNER && tuple.protocol == TCP => {}
-        FLOW_LOCAL if role == ROLE_OWNER => record_tenure(cached.slot(), word, false, now),
+        FLOW_LOCAL if role == ROLE_OWNER => record_tenure(cached.slot(), word, now),
         FLOW_LOCAL if tuple.protocol == UDP => group.drained_at.store(now),
         _ => return UNDECIDED,
     }

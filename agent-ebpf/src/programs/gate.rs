@@ -6,8 +6,11 @@
 //! of other addresses pass unchanged. This module handles the cases that need no flow state, and
 //! `policy` handles the rest.
 
-use aya_ebpf::{macros::classifier, programs::TcContext};
+use aya_ebpf::{
+    bindings::__sk_buff, helpers::generated::bpf_get_smp_processor_id, macros::classifier, programs::TcContext,
+};
 use baton_ebpf::{
+    last_flow,
     late_syn::MARK_TURN_AROUND,
     layout::{
         Control, GateGroup, ROLE_CLOSED, ROLE_DRAIN, ROLE_OWNER, TEST_FRAME_BYTES, gate_epoch, gate_peer, gate_role,
@@ -17,14 +20,16 @@ use baton_ebpf::{
 };
 
 use super::{
+    backplane, established,
     fast_path::{self, UNDECIDED},
     flow,
-    frame::{Frame, ICMP, ICMPV6, TCP, discard, mark, redirect_ingress},
+    frame::{Frame, ICMP, ICMPV6, TC_NEXT, TCP, discard, mark, redirect_ingress},
     late_syn,
-    maps::{CONTROL, GATE, TENURES},
+    maps::{CONTROL, GATE, LAST_FLOWS, TENURES},
     origin::{mark_origin, only_forwarded},
     policy,
     snapshot::GateSnapshot,
+    steer,
     tcp_close::is_bare_fin_or_rst,
     transit::is_routed_on,
     vip::{NO_VIP, VipPacket, WHOLE, find},
@@ -37,6 +42,9 @@ const REPORTED_DROPS_NS: u64 = 2_000_000_000;
 
 /// Deliveries are recorded only this often, so that the CPUs do not compete for the cache line.
 pub const DELIVERY_INTERVAL_NS: u64 = 200_000_000;
+
+/// The heartbeats need atomic exchange, and Linux 5.10 rejects a program that merely contains it.
+const HANDLES_HEARTBEATS: bool = !cfg!(feature = "no-exchange");
 
 /// The direction and the kind of interface.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -145,7 +153,7 @@ fn answer_test_frame(frame: &TcContext, control: &Control, ingress: bool) -> i32
 fn egress_with_role(frame: &TcContext, group: &GateGroup, side: Side, parsed: &VipPacket, word: u64, now: u64) -> i32 {
     if gate_role(word) == ROLE_OWNER {
         if parsed.neighbour && parsed.tracked != 0 {
-            record_tenure(parsed.slot(), word, true, now);
+            record_answer(parsed.slot(), word, now);
         } else if parsed.tracked != 0 && parsed.protocol == TCP {
             flow::record_outgoing(frame, parsed, now);
         }
@@ -185,21 +193,37 @@ fn block(frame: &TcContext, group: &GateGroup, side: Side, parsed: &VipPacket) -
     frame.drop()
 }
 
-/// Records a passed packet in the group's tenure. A CPU that has stalled brings an old time, which
-/// must not shorten the tenure. Linux 5.10 has no atomic maximum, so two CPUs that are both between
-/// the comparison and the store may still overwrite each other's time.
+/// Records an ARP or neighbor discovery response in the group's tenure. A CPU that has stalled brings an
+/// old time, which must not shorten the tenure. Linux 5.10 has no atomic maximum, so two CPUs that are both
+/// between the comparison and the store may still overwrite each other's time.
 #[inline(always)]
-pub fn record_tenure(slot: u32, word: u64, answer: bool, now: u64) {
+fn record_answer(slot: u32, word: u64, now: u64) {
     let Some(tenure) = TENURES.get(tenure_row(slot, gate_epoch(word))) else {
         return;
     };
-    let (first, last) =
-        if answer { (&tenure.first_answer, &tenure.last_answer) } else { (&tenure.first_flow, &tenure.last_flow) };
-    if first.load() == 0 {
-        first.store(now);
+    if tenure.first_answer.load() == 0 {
+        tenure.first_answer.store(now);
     }
-    if now > last.load() {
-        last.store(now);
+    if now > tenure.last_answer.load() {
+        tenure.last_answer.store(now);
+    }
+}
+
+/// Records an accepted flow in the group's tenure.
+#[inline(always)]
+pub fn record_tenure(slot: u32, word: u64, now: u64) {
+    let tenure_of = |epoch| TENURES.get(tenure_row(slot, epoch));
+    let Some(tenure) = tenure_of(gate_epoch(word)) else {
+        return;
+    };
+    if tenure.first_flow.load() == 0 {
+        tenure.first_flow.store(now);
+        tenure.last_flow.store(now);
+    }
+    // SAFETY: the helper takes no arguments.
+    let cpu = unsafe { bpf_get_smp_processor_id() };
+    if let Some(last) = LAST_FLOWS.get(last_flow::row(cpu, slot)) {
+        last.record(gate_epoch(word), now, tenure_of);
     }
 }
 
@@ -232,16 +256,52 @@ fn is_icmp(parsed: &VipPacket) -> bool {
     parsed.protocol == ICMP || parsed.protocol == ICMPV6
 }
 
-/// tc ingress of a client-facing interface, and of a node's backplane link.
+/// tc ingress of a client-facing interface, and of a node's backplane link. It also does the work of
+/// `beat_ingress` and `steer_ingress` there, so that a packet passes only one program.
 #[classifier]
 pub fn gate_ingress(ctx: TcContext) -> i32 {
-    gate(&ctx, Side::ClientIngress)
+    if established::passes_ingress(&ctx) {
+        return TC_NEXT;
+    }
+    let mut action = if HANDLES_HEARTBEATS { receive_heartbeat(ctx.skb.skb) } else { TC_NEXT };
+    if action == TC_NEXT {
+        action = receive_steered(ctx.skb.skb);
+    }
+    if action == TC_NEXT { client_ingress(ctx.skb.skb) } else { action }
 }
 
-/// tc egress of a client-facing interface.
+/// tc egress of a client-facing interface. It also does the work of `beat_egress`.
 #[classifier]
 pub fn gate_egress(ctx: TcContext) -> i32 {
-    gate(&ctx, Side::ClientEgress)
+    if established::passes_egress(&ctx) { TC_NEXT } else { client_egress(ctx.skb.skb) }
+}
+
+// The stages are functions of their own, because together they would exceed the stack of 512 bytes.
+
+#[inline(never)]
+fn receive_heartbeat(packet: *mut __sk_buff) -> i32 {
+    backplane::ingress(&TcContext::new(packet), false)
+}
+
+#[inline(never)]
+fn receive_steered(packet: *mut __sk_buff) -> i32 {
+    let frame = TcContext::new(packet);
+    let is_link = CONTROL.get(0).is_some_and(|control| steer::is_link(control, frame.ifindex()));
+    if is_link { steer::ingress(&frame) } else { TC_NEXT }
+}
+
+#[inline(never)]
+fn client_ingress(packet: *mut __sk_buff) -> i32 {
+    gate(&TcContext::new(packet), Side::ClientIngress)
+}
+
+#[inline(never)]
+fn client_egress(packet: *mut __sk_buff) -> i32 {
+    let frame = TcContext::new(packet);
+    if HANDLES_HEARTBEATS {
+        backplane::egress(&frame, false);
+    }
+    gate(&frame, Side::ClientEgress)
 }
 
 /// tc egress of any other Ethernet interface. The rule is the same, but drops are counted

@@ -6,6 +6,7 @@ use aya_ebpf::{
     maps::{Array, HashMap, LruHashMap, RingBuf},
 };
 use baton_ebpf::{
+    last_flow::{self, LastFlow},
     late_syn::RING_BYTES,
     layout::{Control, Counters, GateGroup, PEERS, Peer, SLOTS, TENURES_PER_GROUP, TenureRow, VIPS_MAX, WATCHED_MAX},
     recent::{FlowCacheRow, RECENT_MAX},
@@ -48,6 +49,10 @@ pub static CELLS: Array<VipCell> = Array::with_max_entries(VIP_CELLS as u32, MMA
 /// The tenures, by `tenure_row`.
 #[map]
 pub static TENURES: Array<TenureRow> = Array::with_max_entries((SLOTS * TENURES_PER_GROUP) as u32, MMAPABLE);
+
+/// The ends of the tenures, by `last_flow::row`.
+#[map]
+pub static LAST_FLOWS: Array<LastFlow> = Array::with_max_entries(last_flow::ROWS as u32, MMAPABLE);
 
 /// The client-facing interfaces.
 #[map]

@@ -2,6 +2,7 @@
 //! process exits.
 
 mod backplane;
+mod established;
 mod exit;
 mod fast_path;
 mod flow;

@@ -378,7 +378,7 @@ impl Packet<'_> {
     fn execute(&self, peer: u8, decision: &Decision) -> i32 {
         let (control, verdict) = (self.control, decision.verdict);
         if verdict & ACCEPTED != 0 && self.parsed.tracked != 0 {
-            record_tenure(self.parsed.slot(), self.word, false, self.now);
+            record_tenure(self.parsed.slot(), self.word, self.now);
             if self.parsed.protocol == TCP && self.now > control.last_syn.load() + DELIVERY_INTERVAL_NS {
                 control.last_syn.store(self.now);
             }

@@ -31,11 +31,23 @@ impl GateSnapshot {
         Self { lease_end: 0, ..second }
     }
 
+    /// Like [`Self::take`] for a caller that has read `word`, but without a second attempt. Returns the time,
+    /// or 0 if the word has changed or the lease has expired.
+    #[inline(always)]
+    pub fn time_within_lease(group: &GateGroup, control: &Control, word: u64) -> u64 {
+        let gate = Self::complete(control, word);
+        if gate.has_lease() && group.word.load() == word { gate.now } else { 0 }
+    }
+
+    #[inline(always)]
+    fn read(group: &GateGroup, control: &Control) -> Self {
+        Self::complete(control, group.word.load())
+    }
+
     /// The clock comes last, so that a stall can only make the lease appear expired. The helper
     /// also contains the read barrier that orders these loads before the caller's next one.
     #[inline(always)]
-    fn read(group: &GateGroup, control: &Control) -> Self {
-        let word = group.word.load();
+    fn complete(control: &Control, word: u64) -> Self {
         let lease_end = control.lease_end.load();
         // SAFETY: the helper takes no arguments.
         let now = unsafe { bpf_ktime_get_boot_ns() };

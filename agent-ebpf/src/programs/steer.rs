@@ -122,8 +122,9 @@ fn is_arp_request(frame: &TcContext) -> bool {
     frame.get::<[u8; 2]>(12) == Some(ETHERTYPE_ARP) && frame.get::<[u8; 2]>(14 + 6) == Some([0, 1])
 }
 
+/// Redirects packets that the peer of a move has steered here to the VIP's interface.
 #[inline(always)]
-fn ingress(frame: &TcContext) -> i32 {
+pub fn ingress(frame: &TcContext) -> i32 {
     let Some(control) = CONTROL.get(0) else {
         return frame.drop();
     };
@@ -170,8 +171,7 @@ fn ingress(frame: &TcContext) -> i32 {
     redirect_ingress(ifindex as u32)
 }
 
-/// tc ingress of a node's backplane links and of its tunnel, before the gate. Redirects packets that
-/// the peer of a move has steered here to the VIP's interface.
+/// tc ingress of the tunnel.
 #[classifier]
 pub fn steer_ingress(ctx: TcContext) -> i32 {
     ingress(&ctx)

@@ -393,7 +393,7 @@ fn shared_interface_gets_all_hooks_and_detached_hooks_are_not_first() {
     let first = |kernel: &Kernel| kernel.hooks().iter().map(Hook::is_first).collect::<Vec<_>>();
     node.namespace.run(move || {
         let kernel = kernel::attach(&config).expect("attach");
-        assert_eq!(first(&kernel), [Some(true); 6]);
+        assert_eq!(first(&kernel), [Some(true); 3]);
         kernel.unpin_all().expect("unpin");
         // A detached hook no longer counts as first.
         let kernel = kernel::attach(&foreign).expect("attach");
@@ -435,7 +435,7 @@ fn renaming_a_voter_removes_its_old_programs() {
 }
 
 #[test]
-fn gate_and_backplane_filters_coexist_on_one_interface() {
+fn a_client_facing_link_has_one_filter_in_each_direction() {
     let pair = Pair::new();
     let node = &pair.one;
     let filters = |direction: &'static str| {
@@ -457,8 +457,8 @@ fn gate_and_backplane_filters_coexist_on_one_interface() {
         let config = pair.config(node, incarnation, LinkHook::Tc, Chain::Clsact);
         let config = KernelConfig { client_interfaces: vec![config.links[0].interface.clone()], ..config };
         let kernel = node.namespace.run(move || kernel::attach(&config)).expect("attach");
-        assert_eq!(filters("ingress"), ["gate_ingress", "beat_ingress", "steer_ingress"]);
-        assert_eq!(filters("egress"), ["gate_egress", "beat_egress"]);
+        assert_eq!(filters("ingress"), ["gate_ingress"]);
+        assert_eq!(filters("egress"), ["gate_egress"]);
         if incarnation == 2 {
             node.namespace.run(move || kernel.unpin_all()).expect("unpin");
         }

@@ -24,7 +24,7 @@ use crate::{
     Interface, KernelError,
     bpf::{
         bpffs,
-        object::{self, HEARTBEAT_EGRESS, HEARTBEAT_INGRESS, HEARTBEAT_XDP, STEER_INGRESS},
+        object::{self, HEARTBEAT_XDP},
     },
     interfaces,
 };
@@ -99,7 +99,7 @@ impl Attacher<'_> {
         let error = attach_error(program, interface);
         let mechanism = if self.chain.uses_tcx() { Mechanism::Tcx } else { Mechanism::Clsact };
         match mechanism {
-            Mechanism::Tcx => tcx(classifier, interface, direction, &pin, program).map_err(error)?,
+            Mechanism::Tcx => tcx(classifier, interface, direction, &pin).map_err(error)?,
             _ => clsact(classifier, interface, direction, program, voter).map_err(error)?,
         }
         let program_id = classifier.info().map_err(object::program_error(program))?.id();
@@ -185,15 +185,11 @@ fn tcx(
     interface: &Interface,
     direction: TcAttachType,
     pin: &Path,
-    name: &str,
 ) -> Result<(), ProgramError> {
     // Replacing a link's program does not move it ahead of a foreign program. In that case, attach
     // a new link at the head before removing the old one. Do the same if the old link's interface
-    // is gone or its ifindex was reused, and for steering, which must also be ahead of the gate.
-    let old = open_pinned_link(pin);
-    if let Some(link) = old
-        && name != STEER_INGRESS
-    {
+    // is gone or its ifindex was reused.
+    if let Some(link) = open_pinned_link(pin) {
         let running = link.info().map_err(|error| ProgramError::IOError(io::Error::other(error)))?.program_id();
         if matches!(foreign_programs_before(interface, direction, Mechanism::Tcx, running), Ok(Some(0)))
             && let Ok(link) = link.try_into()
@@ -218,8 +214,7 @@ fn foreign_programs_before(
     mechanism: Mechanism,
     program: u32,
 ) -> Result<Option<usize>, ProgramError> {
-    // An interface that is both client-facing and a backplane link has several of our programs, in
-    // any order.
+    // An interface may have several of our programs, in any order.
     let is_ours = |known: &ProgramInfo| known.name_as_str().is_some_and(object::is_ours);
     let chain: Vec<(Option<u32>, bool)> = if mechanism == Mechanism::Tcx {
         let (_, programs) = SchedClassifier::query_tcx(&interface.name, direction)?;
@@ -233,13 +228,8 @@ fn foreign_programs_before(
     Ok(ours.map(|ours| chain[..ours].iter().filter(|(_, ours)| !ours).count()))
 }
 
-/// Returns the priority of a clsact filter. Heartbeats are handled after steering and the gate.
-fn priority(program: &str) -> u16 {
-    match program {
-        HEARTBEAT_INGRESS | HEARTBEAT_EGRESS | object::HEARTBEAT_IP_INGRESS | object::HEARTBEAT_IP_EGRESS => 2,
-        _ => 1,
-    }
-}
+/// The priority of all clsact filters. No other runs earlier.
+const PRIORITY: u16 = 1;
 
 /// Within a priority, the filter that was added last runs first. Adding the new filter before
 /// removing the old ones keeps the gate attached throughout, and puts it ahead of filters that
@@ -255,9 +245,8 @@ fn clsact(
     if let Err(error) = tc::qdisc_add_clsact(&interface.name) {
         tracing::debug!(interface = interface.name, %error, "clsact not added");
     }
-    let priority = priority(name);
     let before = clsact::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
-    let options = NlOptions { priority, handle: clsact::free_handle(&before, priority), classid: None };
+    let options = NlOptions { priority: PRIORITY, handle: clsact::free_handle(&before, PRIORITY), classid: None };
     let id = program.attach_with_options(&interface.name, direction, TcAttachOptions::Netlink(options))?;
     // The filter must outlive this process, and dropping the handle would remove it.
     std::mem::forget(program.take_link(id)?);

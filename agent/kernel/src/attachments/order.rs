@@ -119,20 +119,24 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig, coverage: &Cov
             }
             continue;
         }
-        attach_steering(attacher, config, &link.interface)?;
-        if !features.atomic_exchange {
-            continue;
-        }
-        attacher.tc(HEARTBEAT_EGRESS, &link.interface, TcAttachType::Egress, None)?;
         let fallback = match link.hook {
+            _ if !features.atomic_exchange => None,
             LinkHook::Xdp if !features.xdp => {
                 Some("XDP cannot read heartbeats on this kernel (requires Linux 5.18)".to_owned())
             }
             LinkHook::Xdp => attacher.xdp(&link.interface).err().map(|error| causes(&error)),
             LinkHook::Auto | LinkHook::Tc => None,
         };
+        // An arbiter has no VIPs, so it can only be routing their packets.
+        if !config.client_interfaces.is_empty() && !attacher.has(GATE_INGRESS, &link.interface) {
+            attacher.tc(GATE_INGRESS, &link.interface, TcAttachType::Ingress, None)?;
+        }
+        if !features.atomic_exchange {
+            continue;
+        }
+        attach_heartbeats(attacher, &link.interface, TcAttachType::Egress, None)?;
         if link.hook != LinkHook::Xdp || fallback.is_some() {
-            attacher.tc(HEARTBEAT_INGRESS, &link.interface, TcAttachType::Ingress, fallback)?;
+            attach_heartbeats(attacher, &link.interface, TcAttachType::Ingress, fallback)?;
         }
     }
     if features.atomic_exchange {
@@ -141,17 +145,23 @@ fn attach_all(attacher: &mut Attacher<'_>, config: &KernelConfig, coverage: &Cov
     Ok(())
 }
 
-/// Attaches the programs for the VIPs' packets that arrive on a backplane link.
-fn attach_steering(attacher: &mut Attacher<'_>, config: &KernelConfig, link: &Interface) -> Result<(), KernelError> {
-    if config.client_interfaces.is_empty() {
-        // An arbiter has no VIPs, so it can only be routing these packets.
-        return Ok(());
-    }
-    if !config.client_interfaces.contains(link) {
-        attacher.tc(GATE_INGRESS, link, TcAttachType::Ingress, None)?;
-    }
-    // The program that is attached last runs first.
-    attacher.tc(STEER_INGRESS, link, TcAttachType::Ingress, None)
+/// Attaches a heartbeat program, unless the interface has the gate, which includes it.
+fn attach_heartbeats(
+    attacher: &mut Attacher<'_>,
+    interface: &Interface,
+    direction: TcAttachType,
+    fallback: Option<String>,
+) -> Result<(), KernelError> {
+    let (gate, program) = match direction {
+        TcAttachType::Ingress => (GATE_INGRESS, HEARTBEAT_INGRESS),
+        _ => (GATE_EGRESS, HEARTBEAT_EGRESS),
+    };
+    let is_gate = |hook: &&mut Hook| hook.program == gate && hook.interface.ifindex == interface.ifindex;
+    let Some(hook) = attacher.hooks.iter_mut().find(is_gate) else {
+        return attacher.tc(program, interface, direction, fallback);
+    };
+    hook.fallback = fallback;
+    Ok(())
 }
 
 /// Handles heartbeats on the cards that are not links. Linux answers ARP for a link's address on every
@@ -162,9 +172,9 @@ fn attach_to_other_cards(attacher: &mut Attacher<'_>, config: &KernelConfig, cov
         if !coverage.has_programs(&card.interface) && !config.client_interfaces.contains(&card.interface) {
             continue;
         }
-        let mut attached = attacher.tc(HEARTBEAT_INGRESS, &card.interface, TcAttachType::Ingress, None);
+        let mut attached = attach_heartbeats(attacher, &card.interface, TcAttachType::Ingress, None);
         if attached.is_ok() && card.shares_subnet {
-            attached = attacher.tc(HEARTBEAT_EGRESS, &card.interface, TcAttachType::Egress, None);
+            attached = attach_heartbeats(attacher, &card.interface, TcAttachType::Egress, None);
         }
         if let Err(error) = attached {
             // The interface may just have been removed, and the status reports a link without heartbeats.

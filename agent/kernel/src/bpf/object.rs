@@ -8,6 +8,7 @@ use aya::{
     programs::{ProgramError, SchedClassifier, Xdp, loaded_programs},
 };
 use baton_ebpf::{
+    last_flow,
     layout::{Control, PEERS, SLOTS, TENURES_PER_GROUP},
     vips::VIP_CELLS,
     wire::LINKS_MAX,
@@ -25,16 +26,17 @@ use crate::{
 
 /// Compiled from agent-ebpf by `cargo xtask bpf`.
 static OBJECT: &[u8] = aya::include_bytes_aligned!("../../programs/baton-programs");
+static OBJECT_WITHOUT_EXCHANGE: &[u8] = aya::include_bytes_aligned!("../../programs/baton-programs-no-exchange");
 
-/// Runs at tc ingress of a backplane link.
+/// Runs at tc ingress of a backplane link that has no gate.
 pub const HEARTBEAT_INGRESS: &str = "beat_ingress";
-/// Runs at tc egress of a backplane link.
+/// Runs at tc egress of a backplane link that is not client-facing.
 pub const HEARTBEAT_EGRESS: &str = "beat_egress";
 /// Runs at XDP of a backplane link.
 pub const HEARTBEAT_XDP: &str = "beat_xdp";
-/// Runs at tc ingress of a client-facing interface.
+/// Runs at tc ingress of a client-facing interface and of a node's link. It includes heartbeats and steering.
 pub const GATE_INGRESS: &str = "gate_ingress";
-/// Runs at tc egress of a client-facing interface.
+/// Runs at tc egress of a client-facing interface. It includes heartbeats.
 pub const GATE_EGRESS: &str = "gate_egress";
 /// Runs at tc egress of every other interface, including backplane links.
 pub const GATE_OTHER: &str = "gate_other";
@@ -48,7 +50,7 @@ pub const TUNNEL_EGRESS: &str = "tunnel_egress";
 /// The heartbeat programs for such an interface.
 pub const HEARTBEAT_IP_INGRESS: &str = "beat_ip_ingress";
 pub const HEARTBEAT_IP_EGRESS: &str = "beat_ip_egress";
-/// Runs at tc ingress of a backplane link, for packets that a peer steers here.
+/// Runs at tc ingress of the tunnel, for packets that a peer steers here.
 pub const STEER_INGRESS: &str = "steer_ingress";
 
 /// Runs at tc egress of the loopback interface, for this machine's own connections to a VIP.
@@ -94,6 +96,8 @@ pub(crate) const VIPS: &str = "VIPS";
 pub(crate) const MACS: &str = "MACS";
 pub(crate) const CELLS: &str = "CELLS";
 pub(crate) const TENURES: &str = "TENURES";
+/// The agents of version 0.4 lack this map.
+pub(crate) const LAST_FLOWS: &str = "LAST_FLOWS";
 pub(crate) const STEER: &str = "STEER";
 pub(crate) const FLOWS: &str = "FLOWS";
 pub(crate) const FRAGMENTS: &str = "FRAGMENTS";
@@ -101,7 +105,8 @@ pub(crate) const FRAGMENTS: &str = "FRAGMENTS";
 pub(crate) const LATE_SYNS: &str = "LATE_SYNS";
 pub(crate) const WATCHED: &str = "WATCHED";
 pub(crate) const EXITS: &str = "EXITS";
-const MAPS: [&str; 11] = [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, STEER, FLOWS, FRAGMENTS];
+const MAPS: [&str; 12] =
+    [CONTROL, PEER, COUNTERS, GATE, VIPS, CELLS, MACS, TENURES, LAST_FLOWS, STEER, FLOWS, FRAGMENTS];
 
 /// How long the verifier, which needs about a second of CPU time, shares its CPU with the node's
 /// services. Nothing feeds the watchdog during a reload, and its timeout can be as short as 5 s.
@@ -123,7 +128,8 @@ fn load_and_verify(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> 
             loader.map_pin_path(map, dir.join(map));
         }
     }
-    let mut ebpf = transient::retry(|| loader.load(OBJECT)).map_err(|source| KernelError::Load(Box::new(source)))?;
+    let object = if Features::detect().atomic_exchange { OBJECT } else { OBJECT_WITHOUT_EXCHANGE };
+    let mut ebpf = transient::retry(|| loader.load(object)).map_err(|source| KernelError::Load(Box::new(source)))?;
     for name in classifiers(macs) {
         let program = classifier(&mut ebpf, name)?;
         transient::retry(|| program.load()).map_err(program_error(name))?;
@@ -176,6 +182,7 @@ pub(crate) fn tables(ebpf: &Ebpf) -> Result<Tables, KernelError> {
         steer: region(array(STEER)?, STEER, 1, true)?,
         cells: region(array(CELLS)?, CELLS, VIP_CELLS, true)?,
         tenures: region(array(TENURES)?, TENURES, SLOTS * TENURES_PER_GROUP, true)?,
+        last_flows: Some(region(array(LAST_FLOWS)?, LAST_FLOWS, last_flow::ROWS, false)?),
     };
     Tables::new(rows, Features::detect().atomic_exchange)
 }
@@ -193,6 +200,7 @@ pub(crate) fn pinned_tables(dir: &Path, renews_lease: bool) -> Result<Tables, Ke
         steer: region(&open(STEER)?, STEER, 1, false)?,
         cells: region(&open(CELLS)?, CELLS, VIP_CELLS, false)?,
         tenures: region(&open(TENURES)?, TENURES, SLOTS * TENURES_PER_GROUP, false)?,
+        last_flows: open(LAST_FLOWS).ok().map(|map| region(&map, LAST_FLOWS, last_flow::ROWS, false)).transpose()?,
     };
     Tables::new(rows, Features::detect().atomic_exchange)
 }

@@ -50,6 +50,7 @@ impl Tables {
             steer: section::<_, 1>(&file, 5)?,
             cells: section::<_, VIP_CELLS>(&file, 6)?,
             tenures: section::<_, { SLOTS * TENURES_PER_GROUP }>(&file, 7)?,
+            last_flows: None,
         };
         Ok(Self { memory: Some(file), ..Self::new(rows, false)? })
     }

@@ -22,6 +22,7 @@ use std::{
 };
 
 use baton_ebpf::{
+    last_flow::LastFlow,
     layout::{self, Control, Counters, FLOOR_INFINITE, GateGroup, PEERS, Peer, TenureRow},
     lease,
     receive::{self, Verdict},
@@ -64,10 +65,12 @@ pub(crate) struct Regions {
     pub steer: Region<Steer>,
     pub cells: Region<VipCell>,
     pub tenures: Region<TenureRow>,
+    /// `None` if no program writes them.
+    pub last_flows: Option<Region<LastFlow>>,
 }
 
 /// The fields of a heartbeat that the agent supplies.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeartbeatFields {
     /// The sender's incarnation, or `None` for the published one.
     pub incarnation: Option<Incarnation>,
@@ -122,7 +125,7 @@ impl Tables {
     }
 
     pub fn tenures(&self) -> Tenures<'_> {
-        Tenures::new(self.rows.tenures.rows())
+        Tenures::new(self.rows.tenures.rows(), self.rows.last_flows.as_ref().map_or(&[], Region::rows))
     }
 
     pub fn steering(&self) -> Steering<'_> {

@@ -3,6 +3,7 @@
 use std::{io, marker::PhantomData, os::fd::BorrowedFd, ptr::NonNull};
 
 use baton_ebpf::{
+    last_flow::LastFlow,
     layout::{Control, Counters, GateGroup, Peer, TenureRow},
     steering::Steer,
     vips::VipCell,
@@ -30,6 +31,8 @@ unsafe impl Row for Steer {}
 unsafe impl Row for VipCell {}
 // SAFETY: This is a `repr(C)` structure of `Word`s.
 unsafe impl Row for TenureRow {}
+// SAFETY: This is a `Word`.
+unsafe impl Row for LastFlow {}
 
 /// Rows in mapped memory, unmapped on drop.
 #[derive(Debug)]

@@ -1,6 +1,9 @@
 //! Records of when the gate passed traffic for each group, in each of its recent epochs.
 
-use baton_ebpf::layout::{TENURES_PER_GROUP, Tenure, TenureRow, tenure_row};
+use baton_ebpf::{
+    last_flow::LastFlow,
+    layout::{SLOTS, TENURES_PER_GROUP, Tenure, TenureRow, tenure_row},
+};
 use baton_host::clock;
 use baton_types::ids::{Epoch, Nanos};
 
@@ -18,11 +21,12 @@ pub struct Deliveries {
 #[derive(Clone, Copy, Debug)]
 pub struct Tenures<'a> {
     rows: &'a [TenureRow],
+    last_flows: &'a [LastFlow],
 }
 
 impl<'a> Tenures<'a> {
-    pub(super) fn new(rows: &'a [TenureRow]) -> Self {
-        Self { rows }
+    pub(super) fn new(rows: &'a [TenureRow], last_flows: &'a [LastFlow]) -> Self {
+        Self { rows, last_flows }
     }
 
     /// Claims the row for a group's epoch before its gate opens. Existing records of that epoch are
@@ -77,31 +81,37 @@ impl<'a> Tenures<'a> {
     /// Returns a group's tenure at an epoch, or `None` if no traffic passed or the row was reused.
     pub fn get(&self, slot: u32, epoch: Epoch) -> Option<Tenure> {
         let row = self.rows.get(tenure_row(slot, epoch) as usize)?;
-        read(row).filter(|(of, _)| *of == epoch).map(|(_, tenure)| tenure)
+        self.read(slot, row).filter(|(of, _)| *of == epoch).map(|(_, tenure)| tenure)
     }
 
     /// Returns the recent tenures of all groups with their slot and epoch. Empty without BPF.
     pub fn all(&self) -> Vec<(u32, Epoch, Tenure)> {
         let rows = self.rows.chunks(TENURES_PER_GROUP).zip(0..);
-        rows.flat_map(|(rows, slot)| rows.iter().filter_map(read).map(move |(epoch, t)| (slot, epoch, t))).collect()
+        rows.flat_map(|(rows, slot)| {
+            rows.iter().filter_map(move |row| self.read(slot, row).map(|(epoch, t)| (slot, epoch, t)))
+        })
+        .collect()
+    }
+
+    /// Returns a row's epoch and tenure, or `None` if no traffic passed or the row is being reused.
+    fn read(&self, slot: u32, row: &TenureRow) -> Option<(Epoch, Tenure)> {
+        let (epoch, first_flow) = (row.epoch.load(), row.first_flow.load());
+        // A CPU copies its time into the row before it overwrites it, so the row is read last.
+        let cpus = if first_flow == 0 { &[] } else { self.last_flows };
+        let on_cpus = cpus.iter().skip(slot as usize).step_by(SLOTS).map(|last| last.in_tenure(epoch, row)).max();
+        let tenure = Tenure {
+            first_answer: row.first_answer.load(),
+            last_answer: row.last_answer.load(),
+            first_flow,
+            last_flow: row.last_flow.load().max(on_cpus.unwrap_or(0)),
+        };
+        (tenure != Tenure::default() && row.epoch.load() == epoch).then_some((epoch, tenure))
     }
 }
 
 fn clear_records(row: &TenureRow) {
     let tenure = [&row.first_answer, &row.last_answer, &row.first_flow, &row.last_flow];
     tenure.into_iter().chain([&row.flows_awaited, &row.last_delivery, &row.last_echo]).for_each(|word| word.store(0));
-}
-
-/// Returns a row's epoch and tenure, or `None` if no traffic passed or the row is being reused.
-fn read(row: &TenureRow) -> Option<(Epoch, Tenure)> {
-    let epoch = row.epoch.load();
-    let tenure = Tenure {
-        first_answer: row.first_answer.load(),
-        last_answer: row.last_answer.load(),
-        first_flow: row.first_flow.load(),
-        last_flow: row.last_flow.load(),
-    };
-    (tenure != Tenure::default() && row.epoch.load() == epoch).then_some((epoch, tenure))
 }
 
 #[cfg(test)]

@@ -134,8 +134,7 @@ fn displaced_gate_is_detected_and_reattached() {
             assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
             kernel.reattach().expect("reattach");
             assert_eq!(kernel.displaced(), []);
-            // The clsact filter for heartbeats has a later priority.
-            for hook in kernel.hooks().iter().filter(|hook| hook.program != "beat_ingress") {
+            for hook in kernel.hooks().iter() {
                 assert_eq!(hook.is_first(), Some(true), "{hook:?}");
             }
 

@@ -550,7 +550,8 @@ fn a_target_accepts_no_connection_from_a_mac_address_that_is_not_proven_to_be_th
     assert_eq!(node.via_client_side(&syn), ToPeer);
     assert!(!node.has_tenure());
     node.0.tables().peer(PEER).links[0].proven_mac.store(mac_number(PEER_MAC));
-    assert_eq!(node.via_client_side(&syn), Pass);
+    // The link is not the VIP's interface, so the packet is injected there.
+    assert_eq!(node.0.run_marked(GATE_INGRESS, &syn, 0).expect("test run").mark, MARK_FROM_PEER);
 }
 
 #[test]
