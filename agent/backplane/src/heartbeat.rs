@@ -1,6 +1,6 @@
 //! The heartbeat thread.
 //!
-//! At every interval, the thread sends one heartbeat per peer and link, measures its own lateness,
+//! At every interval, the thread sends the heartbeats that its [`Schedule`] asks for, measures its own lateness,
 //! and wakes the core if the received heartbeats show a change. After its start, it neither
 //! allocates nor takes locks.
 
@@ -34,9 +34,10 @@ use baton_kernel::{HeartbeatFields, PeerView, Tables};
 use baton_protocol::{
     adaptation::{Contact, Meter},
     pair::{LeaseLimit, acknowledgment_due},
+    schedule::{Beat, Schedule, Tick, is_link_up},
 };
 use baton_types::{
-    ids::{Incarnation, MILLISECOND, Nanos, VoterId},
+    ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
     timing::Timing,
 };
 
@@ -169,13 +170,21 @@ struct HeartbeatLoop {
     /// When the partner's acknowledgments count as missing, if that is less than an interval away.
     acknowledgment_due: Option<Nanos>,
     meter: Option<Meter>,
+    schedule: Schedule,
+    /// What the last heartbeats said, apart from the progress counter, and their gate index.
+    said: (HeartbeatFields, Index),
 }
 
 impl HeartbeatLoop {
     fn new(config: HeartbeatConfig, tables: Arc<Tables>, shared: Arc<HeartbeatState>, wake: Arc<OwnedFd>) -> Self {
         let arrivals = vec![Arrival::default(); config.sockets.len()];
         let meter = config.adaptive.map(|timing| Meter::new(timing, clock::now()));
+        let peers = config.sockets.chunk_by(|a, b| a.peer == b.peer);
+        let links = peers.clone().map(<[PeerSocket]>::len).max().unwrap_or(0);
+        let schedule = Schedule::new(peers.count(), links, shared.sequence.load(Relaxed));
         Self {
+            schedule,
+            said: Default::default(),
             config,
             tables,
             shared,
@@ -222,7 +231,7 @@ impl HeartbeatLoop {
             self.measure_delays(now);
             if !self.shared.paused.load(Acquire) {
                 self.renew_alone(now);
-                self.send_heartbeats(now);
+                self.send_heartbeats(now, interval, stall > 0);
             }
             self.tables.renew_in_nftables();
             self.detect_changes(now, interval, stall);
@@ -278,11 +287,9 @@ impl HeartbeatLoop {
         }
     }
 
-    /// Sends one heartbeat to every peer on every link.
-    fn send_heartbeats(&self, now: Nanos) {
+    fn send_heartbeats(&mut self, now: Nanos, interval: Nanos, has_stalled: bool) {
         let holds_lease = self.tables.lease_end() > now;
         let leader = self.shared.leader.load(Relaxed) as u8;
-        let sequence = self.shared.sequence.fetch_add(1, Relaxed) + 1;
         let fields = HeartbeatFields {
             incarnation: Some(self.config.incarnation),
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }
@@ -296,9 +303,25 @@ impl HeartbeatLoop {
             term: self.shared.term.load(Relaxed),
             log_index: self.shared.log_index.load(Relaxed),
         };
+        let says = (HeartbeatFields { token: 0, ..fields }, self.tables.gate_index());
+        let tick = Tick {
+            now,
+            interval,
+            hold: self.shared.hold.load(Relaxed),
+            may_alternate: self.shared.may_alternate.load(Relaxed),
+            has_news: std::mem::replace(&mut self.said, says) != says || has_stalled,
+        };
+        let path = |beat: Beat| self.config.sockets.chunk_by(|a, b| a.peer == b.peer).nth(beat.peer)?.get(beat.link);
+        let is_acknowledged = |beat: Beat| {
+            let row = path(beat).and_then(|path| self.tables.peer(path.peer).links.get(path.link));
+            row.is_none_or(|row| row.acked.load() >= wire::sequence_number(self.config.incarnation, beat.sequence))
+        };
+        let beats = self.schedule.next(tick, &is_acknowledged);
+        self.shared.sequence.store(self.schedule.sequence(), Relaxed);
         let mut errno = 0;
-        for PeerSocket { peer, link, address, socket } in &self.config.sockets {
-            let heartbeat = self.tables.heartbeat(*peer, *link as u8, sequence, &fields);
+        for beat in beats {
+            let Some(PeerSocket { peer, link, address, socket }) = path(beat) else { continue };
+            let heartbeat = self.tables.heartbeat(*peer, *link as u8, beat.sequence, &fields);
             if let Err(error) = socket.send_to(&heartbeat, address) {
                 self.shared.unsent.fetch_add(1, Relaxed);
                 // A full buffer is normal while the peer is down, and is not a fault of this
@@ -323,6 +346,7 @@ impl HeartbeatLoop {
         let mut arrivals = self.arrivals.iter_mut();
         for sockets in self.config.sockets.chunk_by(|a, b| a.peer == b.peer) {
             let peer = &sockets[0].peer;
+            let view = self.tables.peer_view(*peer);
             let mut links = 0;
             let mut unacknowledged = 0;
             for (socket, arrival) in sockets.iter().zip(&mut arrivals) {
@@ -336,12 +360,12 @@ impl HeartbeatLoop {
                 // A link is down when nothing has arrived for a hold, not counting this machine's
                 // stalls.
                 let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
-                links |= u32::from(at != 0 && silence <= hold) << socket.link;
+                let peer_silence = silence.saturating_sub(view.last_seen.saturating_sub(at));
+                links |= u32::from(at != 0 && is_link_up(silence, peer_silence, interval, hold)) << socket.link;
             }
             if let Some(value) = self.shared.links.get(usize::from(peer.0)) {
                 value.store(links, Relaxed);
             }
-            let view = self.tables.peer_view(*peer);
             last_answer = last_answer.min(view.last_acknowledged).min(view.last_seen);
             let value = fingerprint(&view) ^ u64::from(links) ^ unacknowledged << wire::LINKS_MAX;
             if let Some(seen) = self.fingerprints.get_mut(peer.0 as usize)

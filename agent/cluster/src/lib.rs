@@ -41,5 +41,5 @@ mod step;
 #[cfg(test)]
 mod test_bench;
 
-pub use baton_protocol::{entry, mutations, protocol, state};
+pub use baton_protocol::{entry, mutations, protocol, schedule, state};
 pub use baton_types::{backoff, ids, names, refusal, storage_right, time, timing};

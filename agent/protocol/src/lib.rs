@@ -18,6 +18,7 @@ pub mod state;
 // What the heartbeat thread measures and sends.
 pub mod adaptation;
 pub mod pair;
+pub mod schedule;
 pub mod stalls;
 
 // What members report.

@@ -57,6 +57,10 @@ pub struct Process {
     pub running: BTreeMap<usize, Running>,
     /// The sequence number of the last heartbeat.
     pub heartbeat: u64,
+    /// The schedule, and the number of peers for which it was made.
+    pub schedule: Option<(baton_cluster::schedule::Schedule, usize)>,
+    /// What the last heartbeats said, without their counters and their time.
+    pub said: Option<crate::kernel::Heartbeat>,
     /// When the next heartbeat is due, on the local clock.
     pub heartbeat_due: Nanos,
     /// What the heartbeat thread saw when it last ran.
@@ -117,6 +121,8 @@ impl Process {
             reachability: reachability::Component::default(),
             running,
             heartbeat: 0,
+            schedule: None,
+            said: None,
             heartbeat_due,
             summary: PeerSummary::default(),
             steady: false,

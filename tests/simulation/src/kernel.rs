@@ -12,6 +12,7 @@ use baton_cluster::{
     command::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
     pair::{Declaration, LeaseLimit, acknowledgment_due},
+    schedule::Beat,
     view::PeerView,
 };
 use baton_ebpf::{
@@ -21,7 +22,7 @@ use baton_ebpf::{
 
 use super::{mutation::Mutation, network::LINKS_MAX};
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Heartbeat {
     pub limit: Option<LeaseLimit>,
     pub from: VoterId,
@@ -49,7 +50,9 @@ pub struct Acknowledgement {
     pub from_incarnation: Incarnation,
     /// The incarnation in the acknowledged heartbeat.
     pub incarnation: Incarnation,
-    /// The departure time of the copy that arrived.
+    /// The link, the sequence number and the departure time of the copy that arrived.
+    pub link: usize,
+    pub sequence: u64,
     pub stamp: Nanos,
 }
 
@@ -68,6 +71,7 @@ pub struct PeerSummary {
 #[derive(Clone, Copy, Debug)]
 pub struct InFlight {
     heartbeat: Heartbeat,
+    link: usize,
     /// The time that the program read when it started.
     at: Nanos,
 }
@@ -85,6 +89,8 @@ struct Peer {
     seen: Nanos,
     /// The sequence number of the newest heartbeat on each link.
     sequences: [u64; LINKS_MAX],
+    /// The same for the newest acknowledgments.
+    acknowledged_sequences: [u64; LINKS_MAX],
     newest: Option<Heartbeat>,
     progress_changed_at: Nanos,
     /// The newest of this machine's departure times that the peer has acknowledged.
@@ -95,6 +101,7 @@ struct Peer {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Control {
     pub limit: Option<LeaseLimit>,
+    pub may_alternate: bool,
     pub incarnation: Incarnation,
     pub gate_index: Index,
     /// The progress counter.
@@ -135,6 +142,7 @@ impl Kernel {
             acknowledged: 0,
             seen: 0,
             sequences: [0; LINKS_MAX],
+            acknowledged_sequences: [0; LINKS_MAX],
             newest: None,
             progress_changed_at: 0,
             stamp: 0,
@@ -157,7 +165,8 @@ impl Kernel {
         }
         peer.sequences[link] = heartbeat.sequence;
         peer.seen = peer.seen.max(now);
-        if peer.newest.is_none_or(|known| known.sequence < heartbeat.sequence) {
+        if peer.newest.is_none_or(|known| (known.incarnation, known.stamp) <= (heartbeat.incarnation, heartbeat.stamp))
+        {
             if peer
                 .newest
                 .is_none_or(|known| known.incarnation != heartbeat.incarnation || known.token != heartbeat.token)
@@ -166,7 +175,7 @@ impl Kernel {
             }
             peer.newest = Some(heartbeat);
         }
-        (heartbeat.gate_index >= peer.floor).then_some(InFlight { heartbeat, at: now })
+        (heartbeat.gate_index >= peer.floor).then_some(InFlight { heartbeat, link, at: now })
     }
 
     /// The second step: updates R, checks the floor again, and acknowledges.
@@ -174,7 +183,7 @@ impl Kernel {
     /// R is updated to the maximum, because with programs running on two links a plain exchange
     /// could decrease it.
     pub fn finish_heartbeat(&mut self, in_flight: InFlight) -> Option<Acknowledgement> {
-        let InFlight { heartbeat, at } = in_flight;
+        let InFlight { heartbeat, link, at } = in_flight;
         let peer = self.peers.get_mut(&heartbeat.from)?;
         peer.acknowledged = if self.mutation == Some(Mutation::PlainExchange) { at } else { peer.acknowledged.max(at) };
         if heartbeat.gate_index < peer.floor && self.mutation != Some(Mutation::SkipSecondFloorCheck) {
@@ -184,6 +193,8 @@ impl Kernel {
             from: self.me,
             from_incarnation: self.control.incarnation,
             incarnation: heartbeat.incarnation,
+            link,
+            sequence: heartbeat.sequence,
             stamp: heartbeat.stamp,
         })
     }
@@ -200,6 +211,8 @@ impl Kernel {
         let Some(peer) = self.peers.get_mut(&acknowledgement.from) else {
             return false;
         };
+        let sequence = &mut peer.acknowledged_sequences[acknowledgement.link];
+        *sequence = acknowledgement.sequence.max(*sequence);
         if acknowledgement.stamp <= peer.stamp {
             return false;
         }
@@ -324,6 +337,11 @@ impl Kernel {
 
     pub fn floor(&self, peer: VoterId) -> Index {
         self.peers.get(&peer).map_or(Index::MAX, |row| row.floor)
+    }
+
+    pub fn is_acknowledged(&self, peer: VoterId, beat: Beat) -> bool {
+        let sequence = sequence_number(self.control.incarnation, beat.sequence);
+        self.peers.get(&peer).is_some_and(|row| row.acknowledged_sequences[beat.link] >= sequence)
     }
 
     /// Returns the departure time of the newest heartbeat that a peer has acknowledged.

@@ -49,6 +49,10 @@ pub struct Network {
     /// Whether a message on a cut link may arrive later. That shows a sender to be alive, so a trial that
     /// times a failover turns it off.
     pub delivers_after_cuts: bool,
+    /// Whether heartbeats may use the paths in turn. They do not beside an older agent.
+    pub alternates: bool,
+    /// The number of heartbeats and acknowledgments so far.
+    pub datagrams: u64,
     random: Random,
 }
 
@@ -60,12 +64,18 @@ impl Network {
             conditions: Conditions::HEALTHY,
             channel_both_ways: false,
             delivers_after_cuts: true,
+            alternates: true,
+            datagrams: 0,
             random,
         }
     }
 
     pub const fn links(&self) -> usize {
         self.links
+    }
+
+    pub const fn set_links(&mut self, links: usize) {
+        self.links = links;
     }
 
     /// Adds or removes one cut of a path.
@@ -99,6 +109,7 @@ impl Network {
 
     /// Returns the arrival times of up to two copies of a datagram.
     pub fn datagram(&mut self, now: Instant, from: u8, to: u8, link: usize) -> [Option<Instant>; 2] {
+        self.datagrams += 1;
         if !self.passes(from, to, link) || self.random.per_mille(self.conditions.loss) {
             return [None, None];
         }

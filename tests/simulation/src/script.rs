@@ -61,7 +61,11 @@ pub struct FailedRun {
 }
 
 /// Runs a scenario. Then ends all of its faults, and checks that the cluster recovers.
-pub fn run(seed: u64, cluster: Cluster, scenario: Scenario) -> Result<(), FailedRun> {
+pub fn run(
+    seed: u64,
+    cluster: Cluster,
+    scenario: impl Fn(&mut Script) -> Result<(), Failure>,
+) -> Result<(), FailedRun> {
     let play = |trace, stop_at| {
         let world = cluster.world(seed, trace);
         let mut script = Script { world, faults: faults::Faults::default(), waiting_since: 0, stop_at };
@@ -136,6 +140,15 @@ impl Script {
     /// Lets the lease adapt. Like [`Self::disable_rule`], this must precede the first wait.
     pub fn adapt_lease(&mut self) {
         self.world.timing = Timing::ADAPTIVE;
+    }
+
+    /// Gives access to the backplane. Its links must be set before the first wait.
+    pub fn network(&mut self) -> &mut crate::network::Network {
+        &mut self.world.network
+    }
+
+    pub fn now(&self) -> u64 {
+        self.world.now
     }
 
     pub fn disable_rule(&mut self, name: &str) {

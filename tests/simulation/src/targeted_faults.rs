@@ -31,7 +31,7 @@ impl World {
                     // A heartbeat arrives together with the request for a promise.
                     self.inject_targeted(subject, TargetedFault::Reconnect);
                     self.hang(subject, 2 * self.timing.hold_ns());
-                    self.send_heartbeats(subject);
+                    self.send_heartbeats(subject, true);
                     self.inject_targeted(subject, TargetedFault::Race);
                 } else {
                     self.inject_targeted(subject, TargetedFault::Race);

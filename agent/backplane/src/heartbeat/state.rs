@@ -70,6 +70,8 @@ pub struct HeartbeatState {
     pub lease_expiries: AtomicU64,
     /// Suppresses sending while the restart helper sends heartbeats for this member.
     pub paused: AtomicBool,
+    /// Whether all peers expect the paths to take turns.
+    pub may_alternate: AtomicBool,
     /// An upper limit for the interval that overrides the configuration, in nanoseconds; 0 for
     /// none.
     pub interval_max: AtomicU64,

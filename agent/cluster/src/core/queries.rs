@@ -8,6 +8,7 @@ use crate::{
     leader_duties::membership,
     message::{Report, Routing},
     placement::{self, Explanation},
+    protocol::Protocol,
     replication::claims,
     reporting,
 };
@@ -16,6 +17,12 @@ impl Core {
     /// Returns the latest report of a voter.
     pub fn report_of(&self, voter: VoterId) -> Option<&Report> {
         self.reports.get(&voter)
+    }
+
+    /// Whether all other members expect heartbeats to use the paths in turn.
+    pub fn may_alternate_paths(&self) -> bool {
+        let mut others = self.settings.voters.iter().filter(|(voter, _)| *voter != self.settings.me);
+        others.all(|(voter, _)| self.report_of(*voter).is_some_and(|report| report.protocol >= Protocol::ALTERNATION))
     }
 
     /// Returns the voters in the log that this machine's configuration omits or gives another role.

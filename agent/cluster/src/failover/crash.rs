@@ -4,6 +4,7 @@
 
 use crate::{
     ids::{MILLISECOND, Nanos, VoterId},
+    schedule::ROUND_INTERVALS,
     step::context::Context,
     view::PeerView,
 };
@@ -86,7 +87,7 @@ fn is_kernel_running(ctx: &Context<'_>, peer: &PeerView) -> bool {
 
 /// A link that was already down does not count, because the loss of the other one explains the silence.
 fn fell_silent_at_once(ctx: &Context<'_>, peer: &PeerView, separate_links: u8) -> bool {
-    let earliest = peer.last_seen.saturating_sub(SIMULTANEOUS_INTERVALS * ctx.interval_ns());
+    let earliest = peer.last_seen.saturating_sub((SIMULTANEOUS_INTERVALS + ROUND_INTERVALS - 1) * ctx.interval_ns());
     let links = peer.last_seen_on_link.iter().enumerate();
     links.filter(|(link, seen)| separate_links >> link & 1 == 1 && **seen > earliest).count() >= 2
 }

@@ -12,12 +12,13 @@ use super::{
 };
 use crate::{
     ids::{Role, VoterId},
+    schedule::ROUND_INTERVALS,
     time::Instant,
 };
 
 /// A path has failed after this many heartbeat intervals without an acknowledgment, but not before
 /// [`TIMEOUT_MIN`].
-const MISSED_HEARTBEATS: u32 = 3;
+const MISSED_HEARTBEATS: u32 = ROUND_INTERVALS as u32 + 1;
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

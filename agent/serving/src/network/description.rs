@@ -2,6 +2,7 @@
 
 use crate::{components::Sources, node::Snapshot};
 use baton_api::status::{InterfaceStatus, LinkStatus};
+use baton_cluster::schedule::is_link_up;
 use baton_config::Voter;
 use baton_kernel::{Enforcement, Hook, Mechanism};
 use baton_telemetry::histogram::Log2Histogram;
@@ -12,15 +13,17 @@ pub fn links(sources: &Sources, snapshot: &Snapshot, voter: &Voter) -> Vec<LinkS
         let row = tables.link_view(voter.id, number).unwrap_or_default();
         let rtt = Log2Histogram { buckets: row.rtt, sum_ns: Some(row.rtt_sum) };
         let device = snapshot.datapath.backplane.get(number).cloned().unwrap_or_default();
-        let hook = hooks.iter().find(|hook| {
-            hook.interface.name == device && matches!(hook.program, "beat_ingress" | "beat_ip_ingress" | "beat_xdp")
-        });
+        let find = |program| hooks.iter().find(|hook| hook.interface.name == device && hook.program == program);
+        let receivers = ["beat_xdp", "beat_ingress", "beat_ip_ingress", "gate_ingress"];
+        let hook = receivers.into_iter().find_map(find).filter(|_| tables.in_kernel());
+        let peer_silence = snapshot.now().saturating_sub(tables.peer_view(voter.id).last_seen);
+        let interval = snapshot.datapath.heartbeat_interval;
         let last_seen_ns = (row.last_seen != 0).then(|| snapshot.now().saturating_sub(row.last_seen));
         LinkStatus {
             address: baton_host::address_book::current(voter.id, link.address).to_string(),
             device,
             hook: mechanism(hook),
-            up: last_seen_ns.is_some_and(|age| age <= snapshot.heartbeat_timeout()),
+            up: last_seen_ns.is_some_and(|age| is_link_up(age, peer_silence, interval, snapshot.heartbeat_timeout())),
             last_seen_ns,
             rtt_p50_ns: rtt.quantile(0.5),
             rtt_p99_ns: rtt.quantile(0.99),

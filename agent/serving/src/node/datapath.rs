@@ -206,6 +206,7 @@ impl Datapath for KernelDatapath {
         heartbeats.leader.store(raft.leader.map_or(0, |leader| u32::from(leader.0)), Relaxed);
         heartbeats.term.store(raft.term, Relaxed);
         heartbeats.set_lease_limit(core.lease_limit());
+        heartbeats.may_alternate.store(core.may_alternate_paths(), Relaxed);
         heartbeats.log_index.store(raft.log_index, Relaxed);
         heartbeats.interval_max.store(self.timing.interval_for(core.state().lease_ns), Relaxed);
         // In a heartbeat, a voter's bit is its ID minus one.

@@ -112,6 +112,7 @@ impl Datapath for Simulated<'_, '_> {
     fn advertise(&mut self, core: &Core, raft: RaftView) {
         self.0.borrow_mut().kernel(|Kernel { control, .. }| {
             control.limit = core.lease_limit();
+            control.may_alternate = core.may_alternate_paths();
             control.unreachable = core.unreachable_mask();
             control.leader = raft.leader.map_or(0, |leader| leader.0);
             (control.term, control.log_index) = (raft.term, raft.log_index);

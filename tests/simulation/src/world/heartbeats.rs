@@ -5,6 +5,8 @@ use baton_cluster::{
     adaptation::{Contact, Meter},
     command::GateRole,
     ids::{Nanos, VoterId},
+    pair::LeaseLimit,
+    schedule::{Beat, Schedule, Tick},
 };
 
 use super::{Event, World};
@@ -115,15 +117,15 @@ impl World {
         if regained || self.network_pair.is_some() {
             self.check_serving();
         }
-        self.send_heartbeats(position);
+        self.send_heartbeats(position, stalled);
         self.queue.push(next, Event::HeartbeatTimer(position, generation));
         if wakes || has_new_delay {
             crate::agent::wake(self, position);
         }
     }
 
-    /// Sends a heartbeat to every peer on every link, unless the heartbeat thread cannot run.
-    pub fn send_heartbeats(&mut self, position: usize) {
+    /// Sends the heartbeats of one tick, unless the heartbeat thread cannot run.
+    pub fn send_heartbeats(&mut self, position: usize, has_stalled: bool) {
         let Some(machine) = self.machines.get_mut(position).filter(|machine| !machine.stalled && !machine.paused)
         else {
             return;
@@ -135,17 +137,31 @@ impl World {
         if agent.node.lifecycle().is_adopting() {
             return;
         }
-        agent.process.heartbeat += 1;
-        let heartbeat = kernel.heartbeat(agent.process.heartbeat, now);
         let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
-        for peer in peers {
-            for link in 0..self.network.links() {
-                if self.random.per_mille(self.racy) {
-                    let delay = self.random.spread(1_000, self.timing.lease_ns);
-                    self.queue.push(self.now + delay, Event::Egress(position, boot_number, link, peer, heartbeat));
-                } else {
-                    self.send_heartbeat(link, peer, heartbeat);
-                }
+        let says = Heartbeat { stamp: 0, token: 0, ..kernel.heartbeat(0, now) };
+        // A heartbeat has only the flags of the limit.
+        let limit = says.limit.map(|it| LeaseLimit { allowance: 0, extended_since: 0, extended_until: 0, ..it });
+        let says = Some(Heartbeat { limit, ..says });
+        let tick = Tick {
+            now,
+            interval: self.timing.interval_ns,
+            hold: agent.node.core().hold_ns(),
+            may_alternate: kernel.control.may_alternate && self.network.alternates,
+            has_news: std::mem::replace(&mut agent.process.said, says) != says || has_stalled,
+        };
+        let mut schedule = match agent.process.schedule {
+            Some((schedule, count)) if count == peers.len() => schedule,
+            _ => Schedule::new(peers.len(), self.network.links(), agent.process.heartbeat),
+        };
+        let beats = schedule.next(tick, &|beat| kernel.is_acknowledged(peers[beat.peer], beat));
+        let beats: Vec<_> = beats.map(|beat| (beat, kernel.heartbeat(beat.sequence, now))).collect();
+        (agent.process.schedule, agent.process.heartbeat) = (Some((schedule, peers.len())), schedule.sequence());
+        for (Beat { peer, link, .. }, heartbeat) in beats {
+            if self.random.per_mille(self.racy) {
+                let delay = self.random.spread(1_000, self.timing.lease_ns);
+                self.queue.push(self.now + delay, Event::Egress(position, boot_number, link, peers[peer], heartbeat));
+            } else {
+                self.send_heartbeat(link, peers[peer], heartbeat);
             }
         }
     }

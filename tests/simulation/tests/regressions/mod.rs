@@ -5,6 +5,7 @@
 
 mod gate;
 mod growth;
+mod heartbeats;
 mod network;
 mod pair;
 mod rollout;

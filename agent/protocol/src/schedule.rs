@@ -1,0 +1,150 @@
+//! On which paths a member sends its heartbeats. A *path* is one link to one peer.
+//!
+//! One acknowledgment by a majority renews the lease, so a member uses its paths in turn while all of them work.
+//! After a missing acknowledgment, it uses every path at every tick.
+
+use std::ops::Range;
+
+use crate::ids::{MILLISECOND, Nanos};
+
+/// Each path has a heartbeat within this many intervals.
+pub const ROUND_INTERVALS: u64 = 4;
+/// How long all paths are used after a missing acknowledgment.
+const ALERT_TIME: Nanos = 1_000 * MILLISECOND;
+
+/// A heartbeat on one path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Beat {
+    /// The peer's position among the other members.
+    pub peer: usize,
+    pub link: usize,
+    /// Each path counts without gaps, so that its receiver can tell what was lost.
+    pub sequence: u64,
+}
+
+/// What the heartbeat thread knows at a tick.
+#[derive(Clone, Copy, Debug)]
+pub struct Tick {
+    pub now: Nanos,
+    pub interval: Nanos,
+    pub hold: Nanos,
+    /// Whether all peers expect the paths to take turns.
+    pub may_alternate: bool,
+    /// Whether this member has stalled, or its heartbeats say something new.
+    pub has_news: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Schedule {
+    peers: u64,
+    paths: u64,
+    /// The number of heartbeats on all paths so far.
+    sent: u64,
+    alert_until: Nanos,
+}
+
+impl Schedule {
+    /// Continues after the heartbeats with the number `sequence`.
+    pub const fn new(peers: usize, links: usize, sequence: u64) -> Self {
+        let paths = (peers * links) as u64;
+        Self { peers: peers as u64, paths, sent: sequence * paths, alert_until: 0 }
+    }
+
+    /// Returns the highest sequence number that any path has had.
+    pub fn sequence(&self) -> u64 {
+        self.sent.div_ceil(self.paths.max(1))
+    }
+
+    /// Returns the heartbeats to send now.
+    pub fn next(&mut self, tick: Tick, is_acknowledged: &dyn Fn(Beat) -> bool) -> impl Iterator<Item = Beat> + use<> {
+        if !self.beats(self.sent.saturating_sub(self.paths)..self.sent).all(is_acknowledged) {
+            self.alert_until = tick.now + ALERT_TIME;
+        }
+        // A path must not time out if one heartbeat is lost, and is repeated at the next tick.
+        let has_time = tick.hold > (ROUND_INTERVALS + 1) * tick.interval;
+        let first = self.sent;
+        if tick.may_alternate && has_time && !tick.has_news && tick.now >= self.alert_until {
+            self.sent += self.peers.div_ceil(2).max(self.paths.div_ceil(ROUND_INTERVALS));
+        } else {
+            // The round is completed first, so that the restart helper can continue with one number.
+            self.sent = (self.sequence() + 1) * self.paths;
+        }
+        self.beats(first..self.sent)
+    }
+
+    /// Consecutive heartbeats go to different peers.
+    fn beats(&self, numbers: Range<u64>) -> impl Iterator<Item = Beat> + use<> {
+        let Self { peers, paths, .. } = *self;
+        numbers.map(move |number| Beat {
+            peer: (number % peers) as usize,
+            link: (number % paths / peers) as usize,
+            sequence: number / paths + 1,
+        })
+    }
+}
+
+/// Returns whether a link works, given for how long it and all links to its peer have been silent.
+pub const fn is_link_up(silence: Nanos, peer_silence: Nanos, interval: Nanos, hold: Nanos) -> bool {
+    // When a peer pauses, its links have been waiting for their turn for different times.
+    silence <= hold || peer_silence <= hold && silence <= peer_silence + ROUND_INTERVALS * interval
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+
+    const INTERVAL: Nanos = 10 * MILLISECOND;
+    const HOLD: Nanos = 65 * MILLISECOND;
+
+    fn tick(number: u64) -> Tick {
+        Tick { now: number * INTERVAL, interval: INTERVAL, hold: HOLD, may_alternate: true, has_news: false }
+    }
+
+    #[test]
+    fn each_tick_reaches_a_majority_and_each_round_every_path_without_gaps() {
+        for (peers, links) in (1..8).flat_map(|peers| (1..=4).map(move |links| (peers, links))) {
+            let (mut schedule, mut last) = (Schedule::new(peers, links, 7), BTreeMap::new());
+            for number in 1..100 {
+                let beats: Vec<_> =
+                    schedule.next(Tick { has_news: number % 30 == 0, ..tick(number) }, &|_| true).collect();
+                let reached: BTreeSet<_> = beats.iter().map(|beat| beat.peer).collect();
+                assert!(2 * (reached.len() + 1) > peers + 1, "{peers} peers, {links} links: {beats:?}");
+                for beat in beats {
+                    let (at, sequence) = last.insert((beat.peer, beat.link), (number, beat.sequence)).unwrap_or((0, 7));
+                    assert!(number - at <= ROUND_INTERVALS && beat.sequence == sequence + 1, "{beat:?}");
+                }
+            }
+            assert_eq!(last.len(), peers * links);
+        }
+    }
+
+    #[test]
+    fn a_missing_acknowledgment_calls_for_all_paths_for_a_second() {
+        let mut schedule = Schedule::new(2, 2, 0);
+        let mut count = |number| schedule.next(tick(number), &|beat| number != 4 || beat.link == 0).count();
+        let counts: Vec<_> = (0..106).map(&mut count).collect();
+        assert_eq!(counts, [vec![1; 4], vec![4; 100], vec![1; 2]].concat());
+    }
+
+    #[test]
+    fn news_an_older_peer_or_a_short_hold_call_for_all_paths() {
+        let usual = tick(1);
+        for tick in [
+            Tick { has_news: true, ..usual },
+            Tick { may_alternate: false, ..usual },
+            Tick { hold: 5 * INTERVAL, ..usual },
+        ] {
+            assert_eq!(Schedule::new(2, 2, 0).next(tick, &|_| true).count(), 4, "{tick:?}");
+        }
+        assert_eq!(Schedule::new(0, 0, 0).next(usual, &|_| true).count(), 0);
+    }
+
+    #[test]
+    fn a_dead_link_is_down_after_a_hold_and_a_pause_takes_all_links_down_together() {
+        let is_up = |link, peer| is_link_up(link * MILLISECOND, peer * MILLISECOND, INTERVAL, HOLD);
+        assert!(is_up(65, 10) && !is_up(66, 10));
+        assert!(is_up(85, 65) && !is_up(86, 66));
+    }
+}
