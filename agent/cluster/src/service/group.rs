@@ -215,6 +215,7 @@ impl GroupWatch {
             return absence;
         }
         let resources = match self.owners_report() {
+            Some(received) if received.is_void(seen, owner) => return Owner::OutOfSight,
             // An earlier version reports a group as up even if clients cannot reach it.
             Some(received) if received.report.details.is_none() && received.report.service == ServiceState::Up => {
                 Resources::Running

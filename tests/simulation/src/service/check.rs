@@ -15,6 +15,8 @@ use crate::{
 };
 
 const MILLION: u64 = 1_000_000;
+/// How long the restart helper keeps the lease.
+const RESTART_TIME_MAX: u64 = 10_000 * MILLISECOND;
 
 /// The outages of one group that its owners have reported.
 #[derive(Default)]
@@ -46,6 +48,11 @@ impl World {
             let experience = self.services.clients[slot].present();
             let is_wrong = match experience {
                 Experience::Served if verdict == Service::Unreachable => !self.is_owner_restarting(agent, slot),
+                Experience::Served if verdict == Service::Down && self.is_owner_restarting(agent, slot) => {
+                    // Its last report may be about an outage that the restart helper has ended.
+                    let restart = self.now.saturating_sub(RESTART_TIME_MAX)..self.now;
+                    self.services.clients[slot].time(Experience::Served, &restart) == restart.end - restart.start
+                }
                 Experience::Served => verdict.is_outage(),
                 Experience::Down | Experience::Off => verdict == Service::Serving,
                 Experience::Disturbed => false,

@@ -41,6 +41,11 @@ impl Received {
         !has_outlived_sender(seen, sender, &self.report) && seen.now >= self.doubted_until
     }
 
+    /// Whether the sender's agent has been replaced after an absence. The next agent may not have started the group.
+    pub(super) fn is_void(&self, seen: &Observation<'_>, sender: VoterId) -> bool {
+        self.doubted_until > Instant::BOOT && has_outlived_sender(seen, sender, &self.report)
+    }
+
     fn is_repeated_by(&self, report: &ServiceReport) -> bool {
         let known = &self.report;
         known.version() == report.version() && known.epoch == report.epoch && known.service == report.service

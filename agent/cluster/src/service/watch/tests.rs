@@ -149,6 +149,20 @@ fn a_standby_that_was_paused_before_it_took_over_has_only_an_upper_bound() {
 }
 
 #[test]
+fn a_report_does_not_outlast_the_crash_of_its_agent() {
+    for (has_crashed, expected) in [(true, Service::Unknown), (false, Service::Serving)] {
+        let mut arbiter = Member::new(ARBITER);
+        assert_eq!(arbiter.hear(&Member::new(A).reports()), Service::Serving);
+        arbiter.bench.peer(A).holds_lease = !has_crashed;
+        arbiter.observe_after(1);
+        arbiter.bench.apply(&Entry::Barrier { voter: A, incarnation: 2 });
+        let owner = arbiter.bench.peer(A);
+        (owner.incarnation, owner.holds_lease) = (2, true);
+        assert_eq!(arbiter.observe_after(1), expected);
+    }
+}
+
+#[test]
 fn an_unreachable_owner_is_down_only_if_no_other_member_reaches_it() {
     let mut arbiter = Member::new(ARBITER);
     arbiter.bench.sending.remove(&A);
