@@ -35,7 +35,7 @@ const INET_DIAG_INFO: u16 = 2;
 const RETRANSMITS: usize = 2;
 const UNACKED: usize = 24;
 const LAST_DATA_SENT: usize = 44;
-const LAST_ACK_RECEIVED: usize = 56;
+const SEGMENTS_IN: usize = 140;
 const INET_DIAG_SOCKOPT: u16 = 22;
 /// The bits `freebind` and `transparent` of that attribute, in either bit order.
 const FOREIGN_BIND: u8 = 0b0010_0100;
@@ -62,8 +62,8 @@ pub struct Replies {
     pub are_acknowledged: bool,
     /// How often in a row the oldest segment has timed out.
     pub timeouts: u8,
-    /// The time since the last segment from the other end.
-    pub heard_ago: Duration,
+    /// The segments from the other end. Unlike the kernel's timestamps, this includes repeated ones.
+    pub segments_in: u32,
 }
 
 /// A socket as listed by the kernel. IPv4-mapped addresses are converted to IPv4, except in `id`.
@@ -316,7 +316,7 @@ fn parse_open(payload: &[u8]) -> Option<OpenConnection> {
         replies: Replies {
             are_acknowledged: field(UNACKED)? == 0,
             timeouts: *info.get(RETRANSMITS)?,
-            heard_ago: Duration::from_millis(field(LAST_ACK_RECEIVED)?.into()),
+            segments_in: field(SEGMENTS_IN)?,
         },
     })
 }

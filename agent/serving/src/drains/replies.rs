@@ -49,11 +49,11 @@ struct Tally {
 }
 
 impl Tally {
-    fn add(&mut self, replies: Replies, silent_for: Duration) {
+    fn add(&mut self, replies: Replies, silent_for: Duration, is_heard: bool) {
         let is_stalled = replies.timeouts >= STALLED_TIMEOUTS;
         self.working += usize::from(replies.are_acknowledged && silent_for < RECENT);
         self.stalled += usize::from(is_stalled);
-        self.one_way += usize::from(is_stalled && replies.heard_ago < RECENT);
+        self.one_way += usize::from(is_stalled && is_heard);
         self.dead += usize::from(replies.timeouts >= DEAD_TIMEOUTS);
     }
 
@@ -70,6 +70,24 @@ impl Tally {
     }
 }
 
+/// What the client of a connection has sent since its replies began to time out.
+#[derive(Clone, Copy, Debug)]
+struct Client {
+    segments: u32,
+    heard_at: Option<Nanos>,
+}
+
+impl Client {
+    fn observe(before: Option<Self>, now: Nanos, segments: u32) -> Self {
+        let heard_at = before.and_then(|before| if before.segments == segments { before.heard_at } else { Some(now) });
+        Self { segments, heard_at }
+    }
+
+    fn is_heard(self, now: Nanos) -> bool {
+        self.heard_at.is_some_and(|at| Duration::from_nanos(now - at) < RECENT)
+    }
+}
+
 #[derive(Debug)]
 struct Finding {
     verdict: Verdict,
@@ -81,12 +99,14 @@ pub(super) struct ReplyWatch {
     node: NodeHandle,
     node_name: String,
     findings: BTreeMap<GroupId, Finding>,
+    /// By the inode of the socket.
+    clients: HashMap<u32, Client>,
     list_at: Nanos,
 }
 
 impl ReplyWatch {
     pub fn new(node: NodeHandle, node_name: String) -> Self {
-        Self { node, node_name, findings: BTreeMap::new(), list_at: 0 }
+        Self { node, node_name, findings: BTreeMap::new(), clients: HashMap::new(), list_at: 0 }
     }
 
     pub fn has_findings(&self) -> bool {
@@ -116,11 +136,16 @@ impl ReplyWatch {
         let positions = drains.iter().zip(0..).flat_map(|(drain, at)| drain.vips.iter().map(move |vip| (*vip, at)));
         let positions: HashMap<IpAddr, usize> = positions.collect();
         let mut tallies = vec![Tally::default(); drains.len()];
+        let before = std::mem::take(&mut self.clients);
         let listed = TcpSockets::open().and_then(|mut sockets| {
             sockets.for_each_open(|connection| {
-                if let Some(at) = positions.get(&connection.local) {
-                    tallies[*at].add(connection.replies, connection.silent_for);
+                let Some(at) = positions.get(&connection.local) else { return };
+                let client =
+                    Client::observe(before.get(&connection.inode).copied(), now, connection.replies.segments_in);
+                if connection.replies.timeouts > 0 {
+                    self.clients.insert(connection.inode, client);
                 }
+                tallies[*at].add(connection.replies, connection.silent_for, client.is_heard(now));
             })
         });
         self.list_at = now + (clock::now() - now) * COUNT_SHARE;
@@ -155,13 +180,13 @@ impl ReplyWatch {
 mod tests {
     use super::*;
 
-    const fn stalled(timeouts: u8, heard_ago_ms: u64) -> Replies {
-        Replies { are_acknowledged: false, timeouts, heard_ago: Duration::from_millis(heard_ago_ms) }
+    const fn stalled(timeouts: u8, heard_ago_ms: u64) -> (Replies, Nanos) {
+        (Replies { are_acknowledged: false, timeouts, segments_in: 2 }, heard_ago_ms * MILLISECOND)
     }
 
     #[test]
     fn replies_count_as_lost_only_if_nothing_else_explains_the_stalls() {
-        let working = Replies { are_acknowledged: true, ..Replies::default() };
+        let working = (Replies { are_acknowledged: true, ..Replies::default() }, 0);
         for (case, connections, expected) in [
             ("a lost segment", &[stalled(2, 10)][..], Verdict::Delivered),
             ("a dead client", &[stalled(8, 60_000)], Verdict::Delivered),
@@ -172,7 +197,16 @@ mod tests {
             ("clients on the node's own network", &[stalled(3, 100), working], Verdict::PartlyLost),
         ] {
             let mut tally = Tally::default();
-            connections.iter().for_each(|replies| tally.add(*replies, Duration::ZERO));
+            for &(replies, now) in connections {
+                let first = Client::observe(None, 0, 1);
+                let heard = Client::observe(Some(first), 0, replies.segments_in);
+                assert!(!first.is_heard(0));
+                tally.add(
+                    replies,
+                    Duration::ZERO,
+                    Client::observe(Some(heard), now, replies.segments_in).is_heard(now),
+                );
+            }
             assert_eq!(tally.verdict(), expected, "{case}");
         }
     }
