@@ -45,6 +45,8 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Guests take precedence over other work on the host, because a stall longer than the lease would
 /// act as a fault.
 const NICE: i8 = -10;
+const BUSIEST_THREADS: &str =
+    "cat /proc/uptime; cat /proc/[0-9]*/task/*/stat | awk '{ print ($14 + $15) / 100, $2 }' | sort -rn | head -n 8";
 /// The minimum time between two readiness checks, because a status query is expensive for a guest.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -410,6 +412,11 @@ impl System for Cluster {
         for number in 0..self.nodes.len() {
             let log = self.log(number).unwrap_or_else(|error| format!("{error:#}"));
             logs.push_str(&format!("--- agent of node {number} in its guest\n{log}\n"));
+            // An emulated CPU is easily saturated, which explains many failures.
+            if let Ok(threads) = self.guest(number).and_then(|guest| guest.run_checked(&["sh", "-c", BUSIEST_THREADS]))
+            {
+                logs.push_str(&format!("--- uptime of that guest, and the CPU seconds of its threads\n{threads}\n"));
+            }
         }
         logs
     }

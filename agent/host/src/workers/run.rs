@@ -4,7 +4,7 @@ use std::{
     cell::RefCell,
     sync::{
         Arc, Mutex, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering::Relaxed},
     },
 };
 
@@ -18,6 +18,7 @@ pub(super) static NEW: Mutex<Vec<Weak<Run>>> = Mutex::new(Vec::new());
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<Run>>> = const { RefCell::new(None) };
+    static THREAD_ID: i32 = rustix::thread::gettid().as_raw_nonzero().get();
 }
 
 #[derive(Debug)]
@@ -26,6 +27,8 @@ pub(super) struct Run {
     /// Changes whenever it takes up work.
     pub progress: AtomicU32,
     pub is_busy: AtomicBool,
+    /// The thread on which it last took up work, or 0.
+    pub thread: AtomicI32,
     /// The seconds that it may take, if it is a [`super::step`].
     pub step: Option<u32>,
     pub is_dismissed: AtomicBool,
@@ -44,6 +47,7 @@ impl Run {
             worker,
             progress: AtomicU32::new(0),
             is_busy: AtomicBool::new(false),
+            thread: AtomicI32::new(0),
             step,
             is_dismissed: AtomicBool::new(false),
             waker: AtomicWaker::new(),
@@ -65,6 +69,7 @@ impl Run {
     }
 
     pub fn begin_work(&self) {
+        self.thread.store(THREAD_ID.with(|id| *id), Relaxed);
         self.progress.fetch_add(1, Relaxed);
         self.is_busy.store(true, Relaxed);
     }

@@ -1,6 +1,8 @@
 //! Finds the workers that hang. It waits for no lock, and wakes no idle worker.
 
 use std::{
+    fs,
+    ops::Range,
     ptr,
     sync::{
         Weak,
@@ -22,6 +24,8 @@ use super::{
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Counting the checks, and not the time, excuses a pause of the whole machine.
 const STALLS_MAX: u32 = 10;
+/// What a check counts if the thread has only waited for a CPU. An overloaded machine is slow, not hung.
+const STARVED_CHECK: Duration = Duration::from_millis(100);
 
 static HAS_BEGUN: AtomicBool = AtomicBool::new(false);
 static HAS_ENDED: AtomicBool = AtomicBool::new(false);
@@ -40,25 +44,46 @@ pub struct Supervision {
     runs: Vec<(Weak<Run>, Stalls)>,
 }
 
-/// How many checks in a row have found a run at the same piece of work.
+/// For how long the checks have found a run at the same piece of work.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stalls {
     progress: u32,
-    count: u32,
+    time: Duration,
+    /// The CPU time of its thread at the last check, if that was runnable.
+    cpu_time: Option<Duration>,
 }
 
 impl Stalls {
-    fn observe(&mut self, run: &Run) {
+    /// `runnable` returns the CPU time of a thread that is running or waiting for a CPU.
+    fn observe(&mut self, run: &Run, runnable: impl FnOnce(i32) -> Option<Duration>) {
         let progress = run.progress.load(Relaxed);
         let is_working = run.is_busy.load(Relaxed) || run.step.is_some();
-        self.count = if is_working && progress == self.progress { self.count.saturating_add(1) } else { 0 };
-        self.progress = progress;
+        if !is_working || progress != self.progress {
+            *self = Self { progress, ..Self::default() };
+            return;
+        }
+        let cpu_time = runnable(run.thread.load(Relaxed));
+        self.time += match cpu_time.zip(self.cpu_time) {
+            Some((now, before)) => now.saturating_sub(before).clamp(STARVED_CHECK, CHECK_INTERVAL),
+            None => CHECK_INTERVAL,
+        };
+        self.cpu_time = cpu_time;
     }
 
     fn is_hang(self, run: &Run) -> bool {
         let allowance = if faults::is_injected(run.worker) { 0 } else { run.step.unwrap_or(run.worker.allowance) };
-        self.count >= STALLS_MAX.saturating_add(allowance)
+        self.time >= STALLS_MAX.saturating_add(allowance) * CHECK_INTERVAL
     }
+}
+
+/// Returns the CPU time of one of the agent's threads, unless it sleeps.
+fn cpu_time_if_runnable(thread: i32) -> Option<Duration> {
+    // The user and the system time, counted from the state, in hundredths of a second.
+    const TIMES: Range<usize> = 11..13;
+    let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).ok()?;
+    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
+    let ticks: u64 = fields.get(TIMES)?.iter().filter_map(|field| field.parse::<u64>().ok()).sum();
+    (fields[0] == "R").then(|| Duration::from_millis(10 * ticks))
 }
 
 impl Supervision {
@@ -77,9 +102,9 @@ impl Supervision {
         let mut hung: Vec<&Worker> = Vec::new();
         for (run, stalls) in &mut self.runs {
             let Some(run) = run.upgrade() else { continue };
-            stalls.observe(&run);
+            stalls.observe(&run, cpu_time_if_runnable);
             // A runtime that is never idle proves its progress in this way.
-            if (stalls.count > 0 && run.is_busy.load(Relaxed)) || faults::is_injected(run.worker) {
+            if (!stalls.time.is_zero() && run.is_busy.load(Relaxed)) || faults::is_injected(run.worker) {
                 run.waker.wake();
             }
             if stalls.is_hang(&run) {
@@ -115,7 +140,7 @@ mod tests {
         let mut stalls = Stalls::default();
         (1..1_000).find(|_| {
             before_each(&run);
-            stalls.observe(&run);
+            stalls.observe(&run, |_| None);
             stalls.is_hang(&run)
         })
     }
@@ -126,6 +151,20 @@ mod tests {
         assert_eq!(checks_until_hung(&NOTIFY, Run::begin_work), None);
         assert_eq!(checks_until_hung(&NOTIFY, |run| run.is_busy.store(true, Relaxed)), Some(10));
         assert_eq!(checks_until_hung(&DRAINS, |run| run.is_busy.store(true, Relaxed)), Some(70));
+    }
+
+    #[test]
+    fn waiting_for_a_cpu_counts_a_tenth_and_an_endless_loop_counts_fully() {
+        for (cpu_ms_per_check, expected) in [(1_000, 10), (500, 19), (0, 91)] {
+            let (run, mut stalls) = (Run::register(&NOTIFY, Default::default()), Stalls::default());
+            run.is_busy.store(true, Relaxed);
+            let checks = (1..1_000).find(|check| {
+                stalls.observe(&run, |_| Some(Duration::from_millis(check * cpu_ms_per_check)));
+                stalls.is_hang(&run)
+            });
+            assert_eq!(checks, Some(expected));
+        }
+        assert!(cpu_time_if_runnable(rustix::thread::gettid().as_raw_nonzero().get()).is_some());
     }
 
     #[test]
