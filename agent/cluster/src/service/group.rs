@@ -65,6 +65,8 @@ pub(super) struct GroupWatch {
     ledger: Ledger,
     /// The newest report of each other member.
     received: BTreeMap<VoterId, Received>,
+    /// The owner has been without its lease, and its present agent has not reported on this tenure.
+    awaits_report: bool,
     /// What this node last told the others, and what it has yet to send.
     stated: Option<Statement>,
     unsent: Vec<Statement>,
@@ -85,6 +87,7 @@ impl GroupWatch {
             evidence: accounting::Evidence::Nothing,
             ledger: Ledger::default(),
             received: BTreeMap::new(),
+            awaits_report: false,
             stated: None,
             unsent: Vec::new(),
             recorded: Standing::Off,
@@ -168,6 +171,7 @@ impl GroupWatch {
             Stage::Starting
         };
         self.acquired_at = if is_mine && elapsed.was_started { Some(seen.now) } else { None };
+        self.awaits_report = false;
         self.tenure = tenure;
     }
 
@@ -215,7 +219,10 @@ impl GroupWatch {
             return absence;
         }
         let resources = match self.owners_report() {
-            Some(received) if received.is_void(seen, owner) => return Owner::OutOfSight,
+            // Its agent may have restarted, and the restart helper then holds the lease for a closed gate.
+            _ if self.awaits_report && self.stage != Stage::Starting && sends_reports(seen, owner) => {
+                return Owner::OutOfSight;
+            }
             // An earlier version reports a group as up even if clients cannot reach it.
             Some(received) if received.report.details.is_none() && received.report.service == ServiceState::Up => {
                 Resources::Running

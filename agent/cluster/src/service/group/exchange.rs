@@ -6,7 +6,7 @@ use super::{Change, GroupWatch, Stage, accounting::Evidence};
 use crate::{
     ids::{Epoch, Incarnation, VoterId},
     service::{
-        Downtime, Observation, Outage, Service, ServiceReport, ServiceState,
+        Downtime, Observation, Outage, Owner, Service, ServiceReport, ServiceState,
         ledger::Ledger,
         report::{Details, Version},
         watch::Arrival,
@@ -41,11 +41,6 @@ impl Received {
         !has_outlived_sender(seen, sender, &self.report) && seen.now >= self.doubted_until
     }
 
-    /// Whether the sender's agent has been replaced after an absence. The next agent may not have started the group.
-    pub(super) fn is_void(&self, seen: &Observation<'_>, sender: VoterId) -> bool {
-        self.doubted_until > Instant::BOOT && has_outlived_sender(seen, sender, &self.report)
-    }
-
     fn is_repeated_by(&self, report: &ServiceReport) -> bool {
         let known = &self.report;
         known.version() == report.version() && known.epoch == report.epoch && known.service == report.service
@@ -59,10 +54,14 @@ impl GroupWatch {
     }
 
     pub(super) fn doubt_report_of_absent_owner(&mut self, seen: &Observation<'_>) {
-        if let Some(owner) = self.tenure.owner
-            && let Some(received) = self.received.get_mut(&owner)
-            && seen.absence_of(owner).is_some()
-        {
+        let Some(owner) = self.tenure.owner else { return };
+        let absence = seen.absence_of(owner);
+        if absence.is_none() {
+            self.awaits_report &= self.owners_report().is_none_or(|it| has_outlived_sender(seen, owner, &it.report));
+            return;
+        }
+        self.awaits_report |= absence == Some(Owner::WithoutLease) && owner != seen.me() && seen.core.is_started();
+        if let Some(received) = self.received.get_mut(&owner) {
             received.doubted_until = seen.now + seen.precision();
         }
     }
