@@ -1,10 +1,10 @@
-//! `idle`: the CPU and memory usage of the agents in a healthy, idle cluster.
+//! `idle`: the CPU time, memory, wake-ups and frames of the agents in a healthy, idle cluster.
 //!
 //! The CPU time is the user and system time of the process. With network namespaces on one machine,
 //! the sender is charged for a packet's entire path: the receiver's BPF programs and the returning
 //! acknowledgment run inside the sending system call. Separate machines would share that cost.
 
-use std::{io::Write, thread, time::Duration};
+use std::{fs, io::Write, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use baton_host::clock;
@@ -21,7 +21,7 @@ use crate::stats::estimate;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause that keeps the work of starting out of the measurement.
-const SETTLE: Duration = Duration::from_secs(2);
+const SETTLE: Duration = Duration::from_secs(10);
 /// The targets for the `default` profile and two backplane links.
 const CPU_TARGET_PERCENT: f64 = 1.2;
 const RESIDENT_TARGET_MIB: f64 = 20.0;
@@ -58,7 +58,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
-    table.set_header(["machine", "role", "CPU, % of one core", "resident, MiB"]);
+    table.set_header(["machine", "role", "CPU, % of one core", "resident, MiB", "wake-ups/s", "frames/s"]);
     let mut rows = Vec::new();
     for (n, machine) in scene.lab.voters().enumerate() {
         let role = match machine.client_addresses {
@@ -67,11 +67,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             Some(_) => "standby",
         };
         let own: Vec<&Usage> = trials.iter().map(|trial| &trial[n]).collect();
-        let cpu = estimate(own.iter().map(|usage| usage.cpu_percent)).context("no trials")?.median;
+        let median = |of: fn(&Usage) -> f64| estimate(own.iter().map(|usage| of(usage))).map(|it| it.median);
+        let cpu = median(|usage| usage.cpu_percent).context("no trials")?;
+        let wakeups = median(|usage| usage.wakeups).context("no trials")?;
+        let frames = median(|usage| usage.frames).context("no trials")?;
         let resident = own.iter().map(|usage| usage.resident_mib).fold(0.0, f64::max);
-        table.add_row([machine.name.clone(), role.to_owned(), format!("{cpu:.2}"), format!("{resident:.1}")]);
+        let figures = [format!("{cpu:.2}"), format!("{resident:.1}"), format!("{wakeups:.0}"), format!("{frames:.0}")];
+        table.add_row([machine.name.clone(), role.to_owned()].into_iter().chain(figures));
         rows.push(json!({
             "machine": machine.name, "role": role, "cpu_percent": cpu, "resident_mib": resident, "trials": own,
+            "wakeups": wakeups, "frames": frames,
         }));
     }
     for column in table.column_iter_mut().skip(2) {
@@ -95,6 +100,17 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 struct Usage {
     cpu_percent: f64,
     resident_mib: f64,
+    /// Per second. Unlike the CPU time, these do not depend on the machine.
+    wakeups: f64,
+    frames: f64,
+}
+
+/// The totals of one agent and its machine.
+struct Reading {
+    cpu_ns: u64,
+    resident_bytes: u64,
+    wakeups: u64,
+    frames: u64,
 }
 
 /// Returns what each voter's agent uses during `span`.
@@ -104,24 +120,44 @@ fn measure(scene: &mut Scene, span: Duration) -> Result<Vec<Usage>> {
     thread::sleep(span);
     let after = usages(scene)?;
     let elapsed = (clock::now() - began) as f64;
-    let usage = |((cpu_before, _), (cpu_after, resident)): ((u64, u64), (u64, u64))| Usage {
-        cpu_percent: 100.0 * (cpu_after - cpu_before) as f64 / elapsed,
-        resident_mib: resident as f64 / f64::from(1 << 20),
+    // A thread that exits takes its wake-ups with it.
+    let rate = |before: u64, after: u64| after.saturating_sub(before) as f64 / elapsed;
+    let usage = |(before, after): (Reading, Reading)| Usage {
+        cpu_percent: 100.0 * rate(before.cpu_ns, after.cpu_ns),
+        resident_mib: after.resident_bytes as f64 / f64::from(1 << 20),
+        wakeups: 1e9 * rate(before.wakeups, after.wakeups),
+        frames: 1e9 * rate(before.frames, after.frames),
     };
     Ok(before.into_iter().zip(after).map(usage).collect())
 }
 
-/// Returns the CPU time in nanoseconds and the resident memory in bytes of each voter's agent.
-fn usages(scene: &mut Scene) -> Result<Vec<(u64, u64)>> {
+fn usages(scene: &mut Scene) -> Result<Vec<Reading>> {
     let agents = 0..scene.lab.voters().count();
     agents
         .map(|n| {
             let agent = scene.system.process(n).context("an agent is missing")?;
             ensure!(agent.is_running(), "{} exited unexpectedly", agent.name());
-            let (_, resident) = agent.usage()?;
-            Ok((cpu_time_ns(agent.pid())?, resident))
+            let (pid, (_, resident_bytes)) = (agent.pid(), agent.usage()?);
+            Ok(Reading { cpu_ns: cpu_time_ns(pid)?, resident_bytes, wakeups: wakeups(pid)?, frames: sent_frames(pid)? })
         })
         .collect()
+}
+
+/// Returns how often the threads of a process have gone to sleep.
+fn wakeups(pid: u32) -> Result<u64> {
+    let of_thread = |thread: fs::DirEntry| {
+        let status = fs::read_to_string(thread.path().join("status")).ok()?;
+        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse::<u64>().ok()
+    };
+    Ok(fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(of_thread).sum())
+}
+
+/// Returns how many frames have left the network namespace of a process.
+fn sent_frames(pid: u32) -> Result<u64> {
+    const SENT_FRAMES_COLUMN: usize = 9;
+    let table = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
+    let rows = table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+    Ok(rows.filter_map(|(_, row)| row.split_whitespace().nth(SENT_FRAMES_COLUMN)?.parse::<u64>().ok()).sum())
 }
 
 /// Reads the CPU clock of a process. /proc/PID/stat rounds the same time to ticks of 10 ms.
