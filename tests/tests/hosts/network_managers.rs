@@ -147,7 +147,7 @@ fn vips_survive_networkd() -> Result<()> {
 
     let path = documented("/etc/systemd/networkd.conf.d/baton.conf")?;
     cluster.site.members["lb1"].write(&path, 0o644, blocks(PAGE, &["ini"]).concat())?;
-    append(&documented("KeepConfiguration=yes")?)?;
+    append(&documented("KeepConfiguration=dhcp")?)?;
     ensure_removes(&cluster, "systemctl restart systemd-networkd", &[])?;
     append("LLDP=yes")?;
     // Baton may replace its own route when an address changes, so another one shows what networkd does.
