@@ -126,6 +126,11 @@ impl Observation<'_> {
         None
     }
 
+    /// Whether a member's heartbeats may come from its restart helper, which knows no leader.
+    pub(super) fn may_be_reloading(&self, member: VoterId) -> bool {
+        self.peer(member).leader.is_none() && self.view.raft.leader.is_some()
+    }
+
     /// Whether a member's new agent has closed its gates (rule 5). One that adopts them sends no heartbeats before
     /// its barrier, which its gate index then shows.
     fn awaits_barrier(&self, member: VoterId) -> bool {

@@ -192,6 +192,8 @@ impl GroupWatch {
             Some(received) if !received.is_current(seen, owner) => Evidence::Nothing,
             Some(received) if received.report.service == ServiceState::Off => Evidence::Nothing,
             Some(_) if is_serving => Evidence::Served,
+            // The outage may have ended while no agent could report that.
+            Some(_) if seen.may_be_reloading(owner) => Evidence::Nothing,
             Some(_) => Evidence::Down(Certainty::Known),
             None if is_serving && !sends_reports(seen, owner) => Evidence::Served,
             None if is_serving && self.stage == Stage::TakingOver => Evidence::StillServed,

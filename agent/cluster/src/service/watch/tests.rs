@@ -4,7 +4,7 @@ use super::*;
 use crate::{
     command::GateRole,
     entry::{Entry, VotersEntry},
-    service::{Downtime, Resources},
+    service::{Downtime, Resources, Standing},
     test_bench::{A, ARBITER, B, Bench, web},
 };
 
@@ -160,6 +160,19 @@ fn a_report_does_not_outlast_the_crash_of_its_agent() {
         (owner.incarnation, owner.holds_lease) = (2, true);
         assert_eq!(arbiter.observe_after(1), expected);
     }
+}
+
+#[test]
+fn an_outage_is_not_counted_while_its_owner_reloads() {
+    let (mut owner, mut arbiter) = (Member::new(A), Member::new(ARBITER));
+    owner.local.resources = Resources::Failed;
+    owner.observe_after(0);
+    arbiter.hear(&owner.reports());
+    arbiter.watch.take_changes();
+    arbiter.bench.peer(A).leader = None;
+    arbiter.observe_after(1);
+    let changes = arbiter.watch.take_changes();
+    assert!(matches!(changes[..], [(_, Change::Standing(Standing::Uncertain { .. }))]), "{changes:?}");
 }
 
 #[test]
