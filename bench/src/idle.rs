@@ -152,11 +152,11 @@ fn wakeups(pid: u32) -> Result<u64> {
     Ok(fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(of_thread).sum())
 }
 
-/// Returns how many frames have left the network namespace of a process.
+/// Returns how many frames a process's machine has sent on its backplane links. The lab's observers use the others.
 fn sent_frames(pid: u32) -> Result<u64> {
     const SENT_FRAMES_COLUMN: usize = 9;
     let table = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
-    let rows = table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim() != "lo");
+    let rows = table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim().starts_with("bp"));
     Ok(rows.filter_map(|(_, row)| row.split_whitespace().nth(SENT_FRAMES_COLUMN)?.parse::<u64>().ok()).sum())
 }
 
