@@ -34,7 +34,7 @@ use baton_kernel::{HeartbeatFields, PeerView, Tables};
 use baton_protocol::{
     adaptation::{Contact, Meter},
     pair::{LeaseLimit, acknowledgment_due},
-    schedule::{Beat, Schedule, Tick, is_link_up},
+    schedule::{Schedule, Tick, Turn, is_link_up},
 };
 use baton_types::{
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
@@ -171,8 +171,8 @@ struct HeartbeatLoop {
     acknowledgment_due: Option<Nanos>,
     meter: Option<Meter>,
     schedule: Schedule,
-    /// What the last heartbeats said, apart from the progress counter, and their gate index.
-    said: (HeartbeatFields, Index),
+    /// The contents of the last heartbeats, apart from the progress counter, and their gate index.
+    last_contents: (HeartbeatFields, Index),
 }
 
 impl HeartbeatLoop {
@@ -184,7 +184,7 @@ impl HeartbeatLoop {
         let schedule = Schedule::new(peers.count(), links, shared.sequence.load(Relaxed));
         Self {
             schedule,
-            said: Default::default(),
+            last_contents: Default::default(),
             config,
             tables,
             shared,
@@ -303,25 +303,25 @@ impl HeartbeatLoop {
             term: self.shared.term.load(Relaxed),
             log_index: self.shared.log_index.load(Relaxed),
         };
-        let says = (HeartbeatFields { token: 0, ..fields }, self.tables.gate_index());
+        let contents = (HeartbeatFields { token: 0, ..fields }, self.tables.gate_index());
         let tick = Tick {
             now,
             interval,
             hold: self.shared.hold.load(Relaxed),
             may_alternate: self.shared.may_alternate.load(Relaxed),
-            has_news: std::mem::replace(&mut self.said, says) != says || has_stalled,
+            has_news: std::mem::replace(&mut self.last_contents, contents) != contents || has_stalled,
         };
-        let path = |beat: Beat| self.config.sockets.chunk_by(|a, b| a.peer == b.peer).nth(beat.peer)?.get(beat.link);
-        let is_acknowledged = |beat: Beat| {
-            let row = path(beat).and_then(|path| self.tables.peer(path.peer).links.get(path.link));
-            row.is_none_or(|row| row.acked.load() >= wire::sequence_number(self.config.incarnation, beat.sequence))
+        let path = |turn: Turn| self.config.sockets.chunk_by(|a, b| a.peer == b.peer).nth(turn.peer)?.get(turn.link);
+        let is_acknowledged = |turn: Turn| {
+            let row = path(turn).and_then(|path| self.tables.peer(path.peer).links.get(path.link));
+            row.is_none_or(|row| row.acked.load() >= wire::sequence_number(self.config.incarnation, turn.sequence))
         };
-        let beats = self.schedule.next(tick, &is_acknowledged);
+        let turns = self.schedule.next(tick, &is_acknowledged);
         self.shared.sequence.store(self.schedule.sequence(), Relaxed);
         let mut errno = 0;
-        for beat in beats {
-            let Some(PeerSocket { peer, link, address, socket }) = path(beat) else { continue };
-            let heartbeat = self.tables.heartbeat(*peer, *link as u8, beat.sequence, &fields);
+        for turn in turns {
+            let Some(PeerSocket { peer, link, address, socket }) = path(turn) else { continue };
+            let heartbeat = self.tables.heartbeat(*peer, *link as u8, turn.sequence, &fields);
             if let Err(error) = socket.send_to(&heartbeat, address) {
                 self.shared.unsent.fetch_add(1, Relaxed);
                 // A full buffer is normal while the peer is down, and is not a fault of this

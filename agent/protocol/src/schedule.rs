@@ -14,7 +14,7 @@ const ALERT_TIME: Nanos = 1_000 * MILLISECOND;
 
 /// A heartbeat on one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Beat {
+pub struct Turn {
     /// The peer's position among the other members.
     pub peer: usize,
     pub link: usize,
@@ -30,7 +30,7 @@ pub struct Tick {
     pub hold: Nanos,
     /// Whether all peers expect the paths to take turns.
     pub may_alternate: bool,
-    /// Whether this member has stalled, or its heartbeats say something new.
+    /// Whether this member has stalled, or the contents of its heartbeats have changed.
     pub has_news: bool,
 }
 
@@ -56,8 +56,8 @@ impl Schedule {
     }
 
     /// Returns the heartbeats to send now.
-    pub fn next(&mut self, tick: Tick, is_acknowledged: &dyn Fn(Beat) -> bool) -> impl Iterator<Item = Beat> + use<> {
-        if !self.beats(self.sent.saturating_sub(self.paths)..self.sent).all(is_acknowledged) {
+    pub fn next(&mut self, tick: Tick, is_acknowledged: &dyn Fn(Turn) -> bool) -> impl Iterator<Item = Turn> + use<> {
+        if !self.turns(self.sent.saturating_sub(self.paths)..self.sent).all(is_acknowledged) {
             self.alert_until = tick.now + ALERT_TIME;
         }
         // A path must not time out if one heartbeat is lost, and is repeated at the next tick.
@@ -69,13 +69,13 @@ impl Schedule {
             // The round is completed first, so that the restart helper can continue with one number.
             self.sent = (self.sequence() + 1) * self.paths;
         }
-        self.beats(first..self.sent)
+        self.turns(first..self.sent)
     }
 
     /// Consecutive heartbeats go to different peers.
-    fn beats(&self, numbers: Range<u64>) -> impl Iterator<Item = Beat> + use<> {
+    fn turns(&self, numbers: Range<u64>) -> impl Iterator<Item = Turn> + use<> {
         let Self { peers, paths, .. } = *self;
-        numbers.map(move |number| Beat {
+        numbers.map(move |number| Turn {
             peer: (number % peers) as usize,
             link: (number % paths / peers) as usize,
             sequence: number / paths + 1,
@@ -107,13 +107,13 @@ mod tests {
         for (peers, links) in (1..8).flat_map(|peers| (1..=4).map(move |links| (peers, links))) {
             let (mut schedule, mut last) = (Schedule::new(peers, links, 7), BTreeMap::new());
             for number in 1..100 {
-                let beats: Vec<_> =
+                let turns: Vec<_> =
                     schedule.next(Tick { has_news: number % 30 == 0, ..tick(number) }, &|_| true).collect();
-                let reached: BTreeSet<_> = beats.iter().map(|beat| beat.peer).collect();
-                assert!(2 * (reached.len() + 1) > peers + 1, "{peers} peers, {links} links: {beats:?}");
-                for beat in beats {
-                    let (at, sequence) = last.insert((beat.peer, beat.link), (number, beat.sequence)).unwrap_or((0, 7));
-                    assert!(number - at <= ROUND_INTERVALS && beat.sequence == sequence + 1, "{beat:?}");
+                let reached: BTreeSet<_> = turns.iter().map(|turn| turn.peer).collect();
+                assert!(2 * (reached.len() + 1) > peers + 1, "{peers} peers, {links} links: {turns:?}");
+                for turn in turns {
+                    let (at, sequence) = last.insert((turn.peer, turn.link), (number, turn.sequence)).unwrap_or((0, 7));
+                    assert!(number - at <= ROUND_INTERVALS && turn.sequence == sequence + 1, "{turn:?}");
                 }
             }
             assert_eq!(last.len(), peers * links);
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn a_missing_acknowledgment_calls_for_all_paths_for_a_second() {
         let mut schedule = Schedule::new(2, 2, 0);
-        let mut count = |number| schedule.next(tick(number), &|beat| number != 4 || beat.link == 0).count();
+        let mut count = |number| schedule.next(tick(number), &|turn| number != 4 || turn.link == 0).count();
         let counts: Vec<_> = (0..106).map(&mut count).collect();
         assert_eq!(counts, [vec![1; 4], vec![4; 100], vec![1; 2]].concat());
     }

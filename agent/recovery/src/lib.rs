@@ -77,7 +77,7 @@ pub trait Agent {
     fn holds_lease(&self) -> bool;
     /// Sends a message to a peer. The message may be lost.
     fn send(&self, peer: VoterId, message: &[u8]);
-    /// Sends a short message that wakes no thread of the peer. Returns false if there is no way to do that.
+    /// Sends a short message that wakes no thread of the peer. Returns false if that is impossible.
     fn send_early(&mut self, peer: VoterId, message: &[u8]) -> bool;
     /// Returns the messages from [`Self::send_early`] that have arrived, with their senders.
     fn take_early(&mut self) -> Vec<(VoterId, Vec<u8>)>;

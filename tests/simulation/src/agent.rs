@@ -59,8 +59,8 @@ pub struct Process {
     pub heartbeat: u64,
     /// The schedule, and the number of peers for which it was made.
     pub schedule: Option<(baton_cluster::schedule::Schedule, usize)>,
-    /// What the last heartbeats said, without their counters and their time.
-    pub said: Option<crate::kernel::Heartbeat>,
+    /// The contents of the last heartbeats, without their counters and their time.
+    pub last_contents: Option<crate::kernel::Heartbeat>,
     /// When the next heartbeat is due, on the local clock.
     pub heartbeat_due: Nanos,
     /// What the heartbeat thread saw when it last ran.
@@ -122,7 +122,7 @@ impl Process {
             running,
             heartbeat: 0,
             schedule: None,
-            said: None,
+            last_contents: None,
             heartbeat_due,
             summary: PeerSummary::default(),
             steady: false,

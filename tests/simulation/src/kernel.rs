@@ -12,7 +12,7 @@ use baton_cluster::{
     command::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
     pair::{Declaration, LeaseLimit, acknowledgment_due},
-    schedule::Beat,
+    schedule::Turn,
     view::PeerView,
 };
 use baton_ebpf::{
@@ -339,9 +339,9 @@ impl Kernel {
         self.peers.get(&peer).map_or(Index::MAX, |row| row.floor)
     }
 
-    pub fn is_acknowledged(&self, peer: VoterId, beat: Beat) -> bool {
-        let sequence = sequence_number(self.control.incarnation, beat.sequence);
-        self.peers.get(&peer).is_some_and(|row| row.acknowledged_sequences[beat.link] >= sequence)
+    pub fn is_acknowledged(&self, peer: VoterId, turn: Turn) -> bool {
+        let sequence = sequence_number(self.control.incarnation, turn.sequence);
+        self.peers.get(&peer).is_some_and(|row| row.acknowledged_sequences[turn.link] >= sequence)
     }
 
     /// Returns the departure time of the newest heartbeat that a peer has acknowledged.

@@ -6,7 +6,7 @@ use baton_cluster::{
     command::GateRole,
     ids::{Nanos, VoterId},
     pair::LeaseLimit,
-    schedule::{Beat, Schedule, Tick},
+    schedule::{Schedule, Tick, Turn},
 };
 
 use super::{Event, World};
@@ -138,25 +138,25 @@ impl World {
             return;
         }
         let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
-        let says = Heartbeat { stamp: 0, token: 0, ..kernel.heartbeat(0, now) };
+        let contents = Heartbeat { stamp: 0, token: 0, ..kernel.heartbeat(0, now) };
         // A heartbeat has only the flags of the limit.
-        let limit = says.limit.map(|it| LeaseLimit { allowance: 0, extended_since: 0, extended_until: 0, ..it });
-        let says = Some(Heartbeat { limit, ..says });
+        let limit = contents.limit.map(|it| LeaseLimit { allowance: 0, extended_since: 0, extended_until: 0, ..it });
+        let contents = Some(Heartbeat { limit, ..contents });
         let tick = Tick {
             now,
             interval: self.timing.interval_ns,
             hold: agent.node.core().hold_ns(),
             may_alternate: kernel.control.may_alternate && self.network.alternates,
-            has_news: std::mem::replace(&mut agent.process.said, says) != says || has_stalled,
+            has_news: std::mem::replace(&mut agent.process.last_contents, contents) != contents || has_stalled,
         };
         let mut schedule = match agent.process.schedule {
             Some((schedule, count)) if count == peers.len() => schedule,
             _ => Schedule::new(peers.len(), self.network.links(), agent.process.heartbeat),
         };
-        let beats = schedule.next(tick, &|beat| kernel.is_acknowledged(peers[beat.peer], beat));
-        let beats: Vec<_> = beats.map(|beat| (beat, kernel.heartbeat(beat.sequence, now))).collect();
+        let turns = schedule.next(tick, &|turn| kernel.is_acknowledged(peers[turn.peer], turn));
+        let turns: Vec<_> = turns.map(|turn| (turn, kernel.heartbeat(turn.sequence, now))).collect();
         (agent.process.schedule, agent.process.heartbeat) = (Some((schedule, peers.len())), schedule.sequence());
-        for (Beat { peer, link, .. }, heartbeat) in beats {
+        for (Turn { peer, link, .. }, heartbeat) in turns {
             if self.random.per_mille(self.racy) {
                 let delay = self.random.spread(1_000, self.timing.lease_ns);
                 self.queue.push(self.now + delay, Event::Egress(position, boot_number, link, peers[peer], heartbeat));
