@@ -167,6 +167,11 @@ impl Script {
         self.world.checker.statistics.takeovers
     }
 
+    /// Whether a member votes, and no change of the membership is in progress.
+    pub fn is_admitted(&self, id: VoterId) -> bool {
+        self.world.checker.newest().is_some_and(|state| state.voters.contains_key(&id) && state.change.open.is_none())
+    }
+
     /// Boots the third machine of [`Cluster::GrowingPair`]. The other agents learn of it when they
     /// restart.
     pub fn install_third_member(&mut self) {

@@ -111,7 +111,7 @@ fn a_network_pair_uses_a_longer_lease_only_once_both_nodes_have_applied_it() {
     });
 }
 
-/// The recovery check admits the member again. Each phase of that waits for the lease, so its deadline must grow too.
+/// The phases of an admission wait for the lease of an absent member, so the deadline for a recovery must grow with it.
 #[test]
 fn a_member_is_admitted_in_a_time_that_follows_the_lease() {
     assert_passes(Cluster::Five, |script| {
@@ -124,8 +124,12 @@ fn a_member_is_admitted_in_a_time_that_follows_the_lease() {
         let removed = (1..=5).rev().map(VoterId).find(|id| ![owner, leader].contains(id)).expect("five members");
         script.request(leader, AdminRequest::Voter { voter: removed, on: false });
         script.run_for_holds(60)?;
-        let owner = script.settle()?.owner;
+        let Roles { owner, leader } = script.settle()?;
+        script.require("the member has left", |s| !s.is_admitted(removed))?;
+        let (began, lease) = (script.now(), script.member(leader).lease_ms * MILLISECOND);
         script.crash(owner);
-        Ok(())
+        script.request(leader, AdminRequest::Voter { voter: removed, on: true });
+        script.run_until("the member is admitted", |s| s.is_admitted(removed))?;
+        script.require("that took two to five leases", |s| (2 * lease..5 * lease).contains(&(s.now() - began)))
     });
 }
