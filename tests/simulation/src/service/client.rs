@@ -78,9 +78,13 @@ impl Client {
     }
 }
 
+/// An owner whose log is behind may carry out a stop that the operator has already ended.
 fn should_run(world: &World, slot: usize) -> bool {
     let id = &world.group_ids[slot];
-    world.checker.newest().is_some_and(|state| state.groups.contains_key(id) && !state.must_stop(id))
+    let Some(newest) = world.checker.newest() else { return false };
+    let Some(group) = newest.groups.get(id) else { return false };
+    let owner = group.owner.and_then(|owner| world.machines.get(World::position(owner))?.agent.as_ref());
+    !newest.must_stop(id) && !owner.is_some_and(|agent| agent.node.core().state().must_stop(id))
 }
 
 fn is_disturbed(world: &World, server: usize, slot: usize) -> bool {
