@@ -38,10 +38,13 @@ struct Arguments {
     /// Choose the timing and the storage at random, as the search for a mutation does.
     #[arg(long)]
     sampled: bool,
+    /// Print this many of the last lines of the trace.
+    #[arg(long, default_value_t = 400)]
+    lines: usize,
 }
 
 fn main() -> Result<ExitCode> {
-    let Arguments { seeds, from, voters, tie_breaker, without, lasting, replacements, adaptive, sampled } =
+    let Arguments { seeds, from, voters, tie_breaker, without, lasting, replacements, adaptive, sampled, lines } =
         Arguments::parse();
     let mut options = Options {
         voters: voters.map(|voters| voters.parse()).transpose()?,
@@ -56,6 +59,6 @@ fn main() -> Result<ExitCode> {
     if let Some(name) = &without {
         options = options.without(Mutation::named(name).with_context(|| format!("no mutation is named {name}"))?);
     }
-    let passed = baton_simulation::main_loop(seeds, from, &options)?;
+    let passed = baton_simulation::main_loop(seeds, from, &options, lines)?;
     Ok(if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -13,8 +13,6 @@ use std::{
 
 use super::{LEGEND, Layout, Mutation, Options, Report, Statistics, Violation, run, run_once};
 
-/// The number of trace lines that are printed for a failing seed.
-const LINES_PRINTED: usize = 400;
 /// The number of seeds between progress reports.
 const PROGRESS_SEEDS: u64 = 1_000;
 
@@ -127,9 +125,9 @@ impl Summary {
     }
 }
 
-/// Runs the seeds and prints a summary. For a failing seed, also prints the trace and the command
-/// that reproduces it. Progress goes to standard error. Returns whether all seeds passed.
-pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
+/// Runs the seeds and prints a summary. For a failing seed, also prints the last `lines` of the trace and the
+/// command that reproduces it. Progress goes to standard error. Returns whether all seeds passed.
+pub fn main_loop(seeds: u64, from: u64, options: &Options, lines: usize) -> io::Result<bool> {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let summary = first_failing(from, seeds, options, threads, |done| eprintln!("{done} of {seeds} seeds"));
     let mut out = io::stdout().lock();
@@ -152,7 +150,7 @@ pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
         sum.recovery_ns / 1_000_000,
     )?;
     if let Some(report) = &summary.failure {
-        write_report(&mut out, report, options)?;
+        write_report(&mut out, report, options, lines)?;
         return Ok(false);
     }
     if let Some(layout) = summary.missed_layout(options) {
@@ -162,10 +160,10 @@ pub fn main_loop(seeds: u64, from: u64, options: &Options) -> io::Result<bool> {
     Ok(true)
 }
 
-fn write_report(out: &mut impl Write, report: &Report, options: &Options) -> io::Result<()> {
+fn write_report(out: &mut impl Write, report: &Report, options: &Options, lines: usize) -> io::Result<()> {
     let seed = report.seed;
     writeln!(out, "\n{LEGEND}\n")?;
-    let skipped = report.trace.len().saturating_sub(LINES_PRINTED);
+    let skipped = report.trace.len().saturating_sub(lines);
     for line in report.trace.iter().skip(skipped) {
         writeln!(out, "{line}")?;
     }

@@ -8,7 +8,7 @@ use baton_cluster::command::GateRole;
 use super::{clock::Instant, machine::Machine};
 
 /// The number of most recent lines that are kept.
-const LINES_MAX: usize = 4_000;
+const LINES_MAX: usize = 20_000;
 
 /// How to read a trace.
 pub const LEGEND: &str = "\
