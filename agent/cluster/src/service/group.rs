@@ -99,6 +99,10 @@ impl GroupWatch {
         self.verdict
     }
 
+    pub(super) fn owner(&self) -> Option<VoterId> {
+        self.tenure.owner
+    }
+
     pub(super) fn owned_since(&self) -> Option<Instant> {
         match self.owners_report() {
             Some(received) => received.owned_since,
@@ -229,6 +233,8 @@ impl GroupWatch {
             }
             Some(received) => return Owner::Reports(received.report.verdict()),
             None if self.stage == Stage::Starting && sends_reports(seen, owner) => Resources::Starting,
+            // The restart helper also holds the lease for a start that was never completed.
+            None if seen.may_be_reloading(owner) && sends_reports(seen, owner) => return Owner::OutOfSight,
             // Until its report arrives, an owner that holds its lease is taken to run the group.
             None => Resources::Running,
         };

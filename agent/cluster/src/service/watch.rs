@@ -23,6 +23,8 @@ const REPEAT: Backoff<Nanos> = Backoff { first: 50 * MILLISECOND, longest: 10_00
 #[derive(Debug, Default)]
 pub struct Watch {
     groups: BTreeMap<GroupId, GroupWatch>,
+    /// The groups that a reload has removed. While this node owns one, the others need its reports.
+    removed: BTreeMap<GroupId, GroupWatch>,
     last: Option<LastObservation>,
     /// Until this instant, the messages that arrive may have waited while this member was paused.
     behind_until: Instant,
@@ -57,7 +59,9 @@ impl Watch {
         for id in groups {
             let group = known.remove(id).unwrap_or_else(|| GroupWatch::new(id.clone(), now));
             self.groups.insert(id.clone(), group);
+            self.removed.remove(id);
         }
+        self.removed.append(&mut known);
     }
 
     /// Whether the group was served at the last observation.
@@ -85,6 +89,11 @@ impl Watch {
         for (id, group) in &mut self.groups {
             group.observe(seen, &local(id, group.verdict()), &elapsed);
         }
+        self.removed.retain(|_, group| {
+            group.observe(seen, &LocalGroup::default(), &elapsed);
+            group.take_changes();
+            group.owner() == Some(seen.me())
+        });
         self.last = Some(LastObservation {
             at: seen.now,
             was_started: seen.core.is_started(),
@@ -143,13 +152,14 @@ impl Watch {
     /// is the time of sending, which may be later than the observation.
     pub fn take_reports(&mut self, now: Instant, incarnation: Incarnation) -> Vec<ServiceReport> {
         let mut reports = Vec::new();
-        for group in self.groups.values_mut() {
+        for group in self.groups.values_mut().chain(self.removed.values_mut()) {
             reports.extend(group.take_new_reports(now, incarnation));
         }
         if !reports.is_empty() {
             self.repeat_soon(now);
         } else if now >= self.repeat_at {
-            reports.extend(self.groups.values().filter_map(|group| group.repeated_report(now, incarnation)));
+            let groups = self.groups.values().chain(self.removed.values());
+            reports.extend(groups.filter_map(|group| group.repeated_report(now, incarnation)));
             self.repeat_interval = REPEAT.after(self.repeat_interval.max(REPEAT.first));
             self.repeat_at = now + Duration::from_nanos(self.repeat_interval);
         }

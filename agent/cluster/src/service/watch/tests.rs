@@ -163,6 +163,28 @@ fn a_report_does_not_outlast_the_crash_of_its_agent() {
 }
 
 #[test]
+fn an_owner_reports_that_a_reload_has_removed_its_group() {
+    let (mut owner, mut arbiter) = (Member::new(A), Member::new(ARBITER));
+    assert_eq!(arbiter.hear(&owner.reports()), Service::Serving);
+    owner.watch.take_changes();
+    owner.watch.configure(Instant::from_nanos(owner.bench.now), []);
+    owner.observe_after(1);
+    assert_eq!(arbiter.hear(&owner.reports()), Service::Down);
+    assert!(owner.watch.take_changes().is_empty());
+    hand_over_to_b(&mut owner);
+    owner.observe_after(1);
+    assert!(owner.watch.removed.is_empty());
+}
+
+#[test]
+fn a_restart_helpers_lease_does_not_prove_that_a_group_has_started() {
+    let mut arbiter = Member::restarted(ARBITER);
+    assert_eq!(arbiter.observe_after(0), Service::Serving);
+    arbiter.bench.peer(A).leader = None;
+    assert_eq!(arbiter.observe_after(1), Service::Unknown);
+}
+
+#[test]
 fn an_outage_is_not_counted_while_its_owner_reloads() {
     let (mut owner, mut arbiter) = (Member::new(A), Member::new(ARBITER));
     owner.local.resources = Resources::Failed;
