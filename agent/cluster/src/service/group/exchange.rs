@@ -188,8 +188,8 @@ impl GroupWatch {
             self.on_reported_outage(seen, since, from, report);
         } else if report.service == ServiceState::Up && is_new {
             let mut own = None;
-            // A report that the log has overtaken was held up, so the recovery is older than it says.
-            if is_usable && report.epoch >= self.tenure.epoch {
+            // A report that the log or the heartbeats have overtaken was held up, so its ages are too small.
+            if is_usable && report.epoch >= self.tenure.epoch && seen.peer(from).holds_lease {
                 own = self.measure_reported_recovery(seen, since, report);
                 self.ledger.extend_service(at);
             } else if !is_superseded {

@@ -315,6 +315,22 @@ fn a_former_owners_late_report_of_service_does_not_shorten_an_outage() {
 }
 
 #[test]
+fn a_report_of_service_from_an_owner_without_a_lease_does_not_shorten_an_outage() {
+    let [outage, recovery] = outage_and_recovery();
+    let mut standby = Member::new(B);
+    standby.local.resources = Resources::Starting;
+    standby.hear(&outage);
+    standby.bench.peer(A).holds_lease = false;
+    standby.hear(&recovery);
+    hand_over_to_b(&mut standby);
+    standby.observe_after(0);
+    standby.downtimes();
+    standby.local.resources = Resources::Running;
+    standby.observe_after(5);
+    assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: None, .. }]));
+}
+
+#[test]
 fn a_stall_that_becomes_known_after_the_recovery_is_no_second_outage() {
     let mut owner = Member::restarted(A);
     owner.local.resources = Resources::Starting;
