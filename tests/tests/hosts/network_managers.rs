@@ -71,11 +71,21 @@ impl Object {
     /// Returns whether the output of `ip monitor` reports the removal.
     fn was_removed(self, events: &str) -> bool {
         let text = match self {
-            Vip => "inet 192.0.2.10/",
+            Vip => "inet 192.0.2.10/32",
             Route => "203.0.113.0/24",
             Rule => "198.51.100.0/24",
         };
-        events.lines().any(|line| line.starts_with("Deleted") && line.contains(text))
+        // To put a VIP behind the node's own address, Baton adds it again, with a copy on the loopback interface.
+        let mut has_copy = false;
+        for line in events.lines().filter(|line| line.contains(text)) {
+            let is_deleted = line.starts_with("Deleted");
+            if line.ends_with(" lo") {
+                has_copy = !is_deleted;
+            } else if is_deleted && !has_copy {
+                return true;
+            }
+        }
+        false
     }
 }
 
