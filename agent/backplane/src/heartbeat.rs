@@ -41,6 +41,7 @@ use baton_types::{
     timing::Timing,
 };
 
+pub(crate) use self::socket::set_option;
 pub use self::socket::{PeerSocket, bind, open_sockets};
 
 /// Smaller differences are measurement noise, because the two clocks cannot be read at the same

@@ -5,11 +5,13 @@
 //! has the header of its [`Kind`], its index and the number of parts.
 
 mod codec;
+mod offloads;
 
 use std::{
     io,
     net::{SocketAddr, UdpSocket},
-    os::fd::{AsFd, AsRawFd as _, BorrowedFd},
+    os::fd::{AsFd, BorrowedFd},
+    time::{Duration, Instant},
 };
 
 use baton_netlink::{side::Kind, tap::FRAME_BYTES_MAX, vrf};
@@ -23,12 +25,14 @@ const PART_BYTES: usize = 1_200;
 const DATAGRAM_BYTES: usize = Kind::Tunnel.header().len() + 2 + PART_BYTES;
 const RECEIVE_QUEUE_BYTES: usize = 4 << 20;
 const SEND_QUEUE_BYTES: usize = 512 << 10;
-/// The most datagrams that one call reads.
+/// One call stops reading after this many datagrams.
 const BURST_MAX: usize = 512;
 /// The most datagrams that the kernel cuts from one call, which is limited to 64 KiB.
 const SEGMENTS_MAX: usize = 54;
-/// The option in linux/udp.h.
-const UDP_SEGMENT: libc::c_int = 103;
+/// A frame of this size has been joined from several packets, as in an upload.
+const BULK_BYTES: usize = 16 << 10;
+/// The kernel joins datagrams for at least this long after such a frame.
+const BULK_TIMEOUT: Duration = Duration::from_secs(1);
 
 // The protection adds less than one part.
 const _: () = assert!(FRAME_BYTES_MAX.div_ceil(PART_BYTES) < u8::MAX as usize);
@@ -41,6 +45,8 @@ pub struct TunnelSocket {
     outgoing: Vec<u8>,
     /// How many datagrams one call may send.
     segments: usize,
+    /// When the last frame of an upload arrived, while the kernel joins the datagrams.
+    bulk_at: Option<Instant>,
 }
 
 impl TunnelSocket {
@@ -51,8 +57,8 @@ impl TunnelSocket {
         // Smaller queues only lose packets sooner.
         sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_QUEUE_BYTES).ok();
         sockopt::set_socket_send_buffer_size_force(&socket, SEND_QUEUE_BYTES).ok();
-        let segments = if set_segment_size(&socket, DATAGRAM_BYTES).is_ok() { SEGMENTS_MAX } else { 1 };
-        Ok(Self { socket, incoming: Reassembly::default(), outgoing: Vec::new(), segments })
+        let segments = if offloads::set_segment_size(&socket, DATAGRAM_BYTES).is_ok() { SEGMENTS_MAX } else { 1 };
+        Ok(Self { socket, incoming: Reassembly::default(), outgoing: Vec::new(), segments, bulk_at: None })
     }
 
     /// Sends a frame without blocking, and leaves something else in its buffer.
@@ -67,20 +73,37 @@ impl TunnelSocket {
         {
             // The interface cannot compute checksums, or its MTU is too small.
             self.segments = 1;
-            set_segment_size(&self.socket, 0)?;
+            offloads::set_segment_size(&self.socket, 0)?;
         }
         sent
     }
 
-    /// Calls `deliver` for each complete and authentic frame that has arrived.
-    pub fn receive(&mut self, codec: &Codec, mut deliver: impl FnMut(&[u8])) {
-        let mut datagram = [0; DATAGRAM_BYTES];
-        for _ in 0..BURST_MAX {
-            // An error is either `EAGAIN` or an ICMP error for an earlier datagram, which the read clears.
-            let Ok(length) = self.socket.recv(&mut datagram) else { return };
-            if let Some(frame) = self.incoming.add(codec, &datagram[..length]) {
-                deliver(frame);
+    /// Calls `deliver` for each complete and authentic frame that has arrived. `buffer` must have room for the
+    /// largest frame.
+    pub fn receive(&mut self, codec: &Codec, buffer: &mut [u8], mut deliver: impl FnMut(&[u8])) {
+        let (mut count, mut is_bulk) = (0, false);
+        // An error is either `EAGAIN` or an ICMP error for an earlier datagram, which the read clears.
+        while count < BURST_MAX
+            && let Ok(datagrams) = offloads::receive(&self.socket, buffer)
+        {
+            count += datagrams.len().max(1);
+            for datagram in datagrams {
+                if let Some(frame) = self.incoming.add(codec, datagram) {
+                    is_bulk |= frame.len() >= BULK_BYTES;
+                    deliver(frame);
+                }
             }
+        }
+        if is_bulk && self.bulk_at.replace(Instant::now()).is_none() {
+            // Without it, the upload is only slower.
+            offloads::set_joining(&self.socket, true).ok();
+        }
+    }
+
+    /// Stops joining datagrams if no upload is in progress.
+    pub fn expire_bulk(&mut self) {
+        if self.bulk_at.take_if(|at| at.elapsed() >= BULK_TIMEOUT).is_some() {
+            offloads::set_joining(&self.socket, false).ok();
         }
     }
 }
@@ -93,15 +116,6 @@ pub(crate) fn connect_shared(local: SocketAddr, peer: SocketAddr) -> io::Result<
     socket.bind(&local.into())?;
     socket.connect(&peer.into())?;
     Ok(socket.into())
-}
-
-/// The receiver does not use the matching `UDP_GRO`, which would also merge heartbeats before BPF sees them.
-fn set_segment_size(socket: &impl AsFd, bytes: usize) -> io::Result<()> {
-    let value = bytes as libc::c_int;
-    let (fd, length) = (socket.as_fd().as_raw_fd(), size_of_val(&value) as libc::socklen_t);
-    // SAFETY: the kernel only reads the value, which has the given length.
-    let result = unsafe { libc::setsockopt(fd, libc::IPPROTO_UDP, UDP_SEGMENT, (&raw const value).cast(), length) };
-    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 impl AsFd for TunnelSocket {
@@ -184,6 +198,31 @@ mod tests {
             let arrived: Vec<_> = parts.iter().filter_map(receive).collect();
             assert_eq!(arrived, if loses_part { Vec::new() } else { vec![frame] });
         }
+    }
+
+    #[test]
+    fn frames_arrive_whole_while_the_kernel_joins_their_parts_and_afterward() {
+        let port = UdpSocket::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let [one, two] = [73, 74].map(|host| SocketAddr::from(([127, 0, 0, host], port)));
+        let (mut sender, mut receiver) =
+            (TunnelSocket::connect(one, two).unwrap(), TunnelSocket::connect(two, one).unwrap());
+        let mut codec = Codec::new(&[[1; 32]]).unwrap();
+        let mut buffer = vec![0; FRAME_BYTES_MAX];
+        let mut pass = |receiver: &mut TunnelSocket, length: usize| {
+            let frame: Vec<u8> = (1..=u8::MAX).cycle().take(length).collect();
+            sender.send(&mut codec, &mut frame.clone()).unwrap();
+            let (began, mut arrived) = (Instant::now(), Vec::new());
+            while arrived.is_empty() && began.elapsed() < Duration::from_secs(30) {
+                receiver.receive(&codec, &mut buffer, |it| arrived.push(it.to_vec()));
+            }
+            assert!(arrived == [frame], "a frame of {length} bytes did not arrive");
+            receiver.bulk_at.is_some()
+        };
+        assert!(!pass(&mut receiver, 9_014));
+        assert!([FRAME_BYTES_MAX, FRAME_BYTES_MAX, 24, 2_372, 40_000].into_iter().all(|it| pass(&mut receiver, it)));
+        receiver.bulk_at = Instant::now().checked_sub(BULK_TIMEOUT);
+        receiver.expire_bulk();
+        assert!(!pass(&mut receiver, 9_014));
     }
 
     #[test]

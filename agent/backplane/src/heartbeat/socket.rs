@@ -44,7 +44,8 @@ pub fn open_sockets(
 }
 
 /// Opens a heartbeat socket with the highest ordinary priority and DSCP CS6. The UDP checksum is
-/// disabled, because the BPF programs rewrite the payload.
+/// disabled, because the BPF programs rewrite the payload. That also keeps the kernel from joining heartbeats
+/// with the datagrams of the tunnel.
 ///
 /// The address need not be assigned yet (`IP_FREEBIND`), so a backplane that comes up later is
 /// used.
@@ -79,7 +80,12 @@ pub fn bind(address: SocketAddr) -> Result<UdpSocket, HeartbeatError> {
     open().map_err(|source| HeartbeatError::Bind { address, source })
 }
 
-fn set_option(socket: &impl AsRawFd, level: libc::c_int, name: libc::c_int, value: libc::c_int) -> io::Result<()> {
+pub(crate) fn set_option(
+    socket: &impl AsRawFd,
+    level: libc::c_int,
+    name: libc::c_int,
+    value: libc::c_int,
+) -> io::Result<()> {
     // SAFETY: the value outlives the call and its size is given.
     let result = unsafe {
         libc::setsockopt(

@@ -50,7 +50,7 @@ impl Tunnel {
             has_offloads: false,
             failures: Repeats::default(),
             sockets: BTreeMap::new(),
-            buffer: Vec::new(),
+            buffer: vec![0; FRAME_BYTES_MAX],
             frame: Vec::new(),
         })
     }
@@ -63,7 +63,6 @@ impl Tunnel {
     pub fn open(&mut self) -> Option<u32> {
         self.tap.take_if(|tap| tap.restore().is_err());
         if self.tap.is_none() {
-            self.buffer.resize(FRAME_BYTES_MAX, 0);
             self.has_offloads = false;
             match Tap::create(&self.name, self.mac) {
                 Ok(tap) => self.tap = Some(tap),
@@ -80,6 +79,7 @@ impl Tunnel {
     pub fn connect(&mut self, plans: &BTreeMap<VoterId, Plan>) {
         let wanted = || plans.values().flat_map(|plan| plan.ends).flatten();
         self.sockets.retain(|ends, _| wanted().any(|it| it == *ends));
+        self.sockets.values_mut().for_each(TunnelSocket::expire_bulk);
         for (local, peer) in wanted() {
             if let Entry::Vacant(entry) = self.sockets.entry((local, peer)) {
                 match TunnelSocket::connect(local, peer) {
@@ -100,7 +100,7 @@ impl Tunnel {
         self.set_offloads(plans.values().all(|plan| plan.takes_offloads || plan.tunnel_link.is_none()));
         let mut lacks_interface = false;
         for socket in self.sockets.values_mut() {
-            socket.receive(&self.codec, |frame| {
+            socket.receive(&self.codec, &mut self.buffer, |frame| {
                 lacks_interface |= self.tap.as_ref().is_none_or(|tap| (&tap.file).write(frame).is_err());
             });
         }
