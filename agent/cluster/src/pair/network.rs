@@ -158,6 +158,10 @@ impl NetworkTieBreaker {
                     self.records.partner.beacons_arrive |= covers_all_networks;
                     self.beacons.on_beacon(at.now, beacon, covers_all_networks);
                     self.precedence.on_beacon(at, beacon);
+                    // Beacons take several paths, so an older one may replace this one before it is judged.
+                    if beacon.stance >= Some(Stance::Serving) {
+                        self.watch.on_opposition();
+                    }
                 }
                 NetworkEvent::Stored(record) => self.is_waiver_on_disk = record.has_waived,
             }
@@ -266,7 +270,7 @@ impl NetworkTieBreaker {
             self.lease.due(at),
             Some(self.targets.due(at, self.urgency(at))),
             Some(self.beacons.due()),
-            self.watch.due(),
+            self.watch.due(at),
         ];
         deadlines.into_iter().flatten().filter(|deadline| *deadline > at.now).min()
     }

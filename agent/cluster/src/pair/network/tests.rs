@@ -260,3 +260,24 @@ fn an_answer_from_before_a_pause_begins_no_wait() {
     node.step(&gone(LOST_MS + 2_000));
     assert!(takeover_ms(node, 3_000, gone).unwrap() >= 3_390);
 }
+
+#[test]
+fn a_wait_does_not_outlast_a_pause_in_which_the_partner_could_have_taken_over() {
+    for (pause, expected) in [(100, 1..20), (778, 390..420)] {
+        let mut node = usual();
+        assert!(!(66..70).any(|ms| step(&mut node, &gone(LOST_MS + ms)).may_take_over));
+        let waited = takeover_ms(node, 70 + pause, gone).unwrap() - 69 - pause;
+        assert!(expected.contains(&waited), "{waited} ms after a pause of {pause} ms");
+    }
+}
+
+#[test]
+fn an_objection_counts_even_if_an_older_beacon_follows_it() {
+    let mut node = usual();
+    assert!(!(66..70).any(|ms| step(&mut node, &gone(LOST_MS + ms)).may_take_over));
+    for stance in [Stance::Alone, Stance::Withdrawn] {
+        let beacon = Beacon { stance: Some(stance), is_reply: false, merit: None };
+        node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
+    }
+    assert!(takeover_ms(node, 70, gone).unwrap() >= 70 + 390);
+}

@@ -28,6 +28,7 @@ pub(super) struct PartnerWatch {
     wait: Option<Wait>,
     /// No wait ends before this instant, because this node may just have missed an objection.
     listens_until: Instant,
+    observed_at: Instant,
     vips_asked_at: Instant,
     vip_answer: Option<(Responder, Instant)>,
 }
@@ -64,6 +65,11 @@ impl Wait {
 impl PartnerWatch {
     pub fn observe(&mut self, at: &Situation) {
         self.wait.take_if(|wait| at.now > wait.last_answer + ANSWER_GAP_MAX);
+        let pause = at.now.since(std::mem::replace(&mut self.observed_at, at.now));
+        if self.wait.is_some() && pause >= objection_time(at.lease) {
+            // This node could not object, so the partner may have taken over.
+            self.on_opposition();
+        }
         let Partner::Gone { is_silent, assurance } = at.partner else {
             self.loss = None;
             self.vip_answer = None;
@@ -127,7 +133,7 @@ impl PartnerWatch {
         }
     }
 
-    /// Records that the partner is running, and has precedence.
+    /// Records that the partner has precedence, or may be serving.
     pub fn on_opposition(&mut self) {
         self.wait = None;
         if let Some(loss) = &mut self.loss {
@@ -184,8 +190,11 @@ impl PartnerWatch {
         self.wait.is_some_and(|wait| wait.rounds_left == 0 && now >= wait.end)
     }
 
-    pub fn due(&self) -> Option<Instant> {
-        self.wait.map(|wait| wait.next_round().unwrap_or(wait.end))
+    /// Returns when the wait needs a step, also to tell that this node has not paused.
+    pub fn due(&self, at: &Situation) -> Option<Instant> {
+        let next = self.wait.map(|wait| wait.next_round().unwrap_or(wait.end))?;
+        let latest = at.now + objection_time(at.lease) / 3;
+        Some(if next > at.now { next.min(latest) } else { latest })
     }
 
     pub fn recent_vip_answer(&self, now: Instant) -> Option<Responder> {
