@@ -344,6 +344,7 @@ impl World {
                 machine.hung = false;
                 machine.starts_fail = false;
                 machine.preempted = 0;
+                machine.promises_late = (0, 0);
                 // A machine that is being replaced stays off.
                 machine.off &= self.replacements.is_some();
                 machine.disk.latency = (50_000, 250_000);
