@@ -177,12 +177,14 @@ impl Observation<'_> {
 
     /// Returns the lease duration in another member's kernel. Its agent may have died before it applied a change.
     fn lease_of(&self, member: VoterId) -> Duration {
-        let change = self.core.state().change;
-        if self.peer(member).gate_index >= change.index {
+        let state = self.core.state();
+        let changed_at = state.earlier_floors.as_ref().map_or(0, |floors| floors.change);
+        if self.peer(member).gate_index >= changed_at {
             return self.lease();
         }
-        // A settled change no longer names the previous duration, and an adaptive lease is at least the configured one.
-        Duration::from_nanos(change.open.map_or(self.core.settings().timing.lease_ns, |open| open.lease_ns))
+        // Only an open change names the previous duration, and an adaptive lease is at least the configured one.
+        let open = state.change.open.filter(|_| state.change.index == changed_at);
+        Duration::from_nanos(open.map_or(self.core.settings().timing.lease_ns, |open| open.lease_ns))
     }
 
     pub(super) fn check_fails(&self, node: VoterId, id: &GroupId) -> bool {

@@ -40,6 +40,8 @@ struct LastObservation {
     /// Whether the cluster state was current, as opposed to being replayed.
     was_started: bool,
     stalled_in_total: Duration,
+    lease: Duration,
+    precision: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +100,8 @@ impl Watch {
             at: seen.now,
             was_started: seen.core.is_started(),
             stalled_in_total: Duration::from_nanos(seen.view.stalls.total),
+            lease: seen.lease(),
+            precision: seen.precision(),
         });
         let contacts = || seen.view.peers.keys().map(|peer| contact(seen, *peer));
         if !contacts().eq(self.contacts.iter().copied()) {
@@ -185,11 +189,12 @@ impl Watch {
         let ended = Instant::from_nanos(seen.view.stalls.last_end);
         let stalled = Duration::from_nanos(seen.view.stalls.total).saturating_sub(last.stalled_in_total);
         // Several short stalls are harmless, but a short one may also have followed a long one.
-        let was_long = seen.stall_ended == Some(ended) || stalled > seen.precision();
-        if !was_long || stalled <= seen.lease() {
+        let was_long = seen.stall_ended == Some(ended) || stalled > last.precision;
+        // The stall itself may have made the cluster lengthen the lease since.
+        if !was_long || stalled <= last.lease {
             return None;
         }
-        Some(ended.saturating_sub(stalled - seen.lease())..ended)
+        Some(ended.saturating_sub(stalled - last.lease)..ended)
     }
 }
 

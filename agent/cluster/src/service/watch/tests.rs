@@ -119,6 +119,18 @@ fn an_owner_reports_its_stall_although_it_never_saw_its_lease_expire() {
 }
 
 #[test]
+fn a_stall_is_judged_by_the_lease_before_it_and_not_by_the_one_that_it_has_caused() {
+    let mut owner = Member::new(A);
+    let short = observation(&owner.bench).lease();
+    owner.bench.view.stalls.total = 500 * MILLISECOND;
+    owner.bench.view.stalls.last_end = owner.bench.now + 500 * MILLISECOND;
+    let what = VotersEntry::Lease(650 * MILLISECOND);
+    owner.bench.apply(&Entry::Voters { last: owner.bench.core.state().change.index, what, reason: None });
+    assert_eq!(owner.observe_after(500), Service::Serving);
+    assert_eq!(owner.downtimes(), [Downtime::Measured(ms(500) - short)]);
+}
+
+#[test]
 fn a_killed_owner_serves_only_for_the_lease_that_it_has_applied() {
     let mut bench = Bench::new(B);
     let short = observation(&bench).lease();
@@ -129,9 +141,9 @@ fn a_killed_owner_serves_only_for_the_lease_that_it_has_applied() {
         Observation { hosts_seen: &hosts_seen, ..observation(bench) }.last_sign_of_life(A).since(killed)
     };
     bench.pass_ms(800);
+    let change = bench.core.state().applied + 1;
     for what in [VotersEntry::Lease(650 * MILLISECOND), VotersEntry::Settled] {
         bench.apply(&Entry::Voters { last: bench.core.state().change.index, what, reason: None });
-        let change = bench.core.state().change.index;
         bench.view.peers.get_mut(&A).unwrap().gate_index = change - 1;
         assert_eq!(served_for(&bench), short);
         bench.view.peers.get_mut(&A).unwrap().gate_index = change;
