@@ -139,8 +139,15 @@ impl DeliveryWatch {
     /// Whether packets have arrived after `since` and still do, and the last probe found no problem.
     pub fn continues(&self, now: Instant, since: Instant, probe: &ProbeSummary) -> bool {
         let traffic = self.traffic.unwrap_or_default();
-        // Pings are the better evidence, because clients on this node's network need no route.
-        let last = if probe.pings == Pings::Unknown { traffic.client_at } else { traffic.echo_at };
+        // Pings are the better evidence, because clients on this node's network need no route. But a busy
+        // prober sends them late.
+        let last = if probe.pings == Pings::Unknown {
+            traffic.client_at
+        } else if now < since + RECENT {
+            traffic.echo_at.max(traffic.client_at)
+        } else {
+            traffic.echo_at
+        };
         probe.failure.is_none() && is_recent(now, last) && last.is_some_and(|at| at > since)
     }
 

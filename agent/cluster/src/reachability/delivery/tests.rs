@@ -70,10 +70,12 @@ fn an_external_load_balancer_is_never_overdue() {
 }
 
 #[test]
-fn clients_prove_a_route_only_where_pings_do_not_work() {
+fn clients_prove_a_route_only_until_a_ping_could_have() {
     let watch = watch(Some(900), Some(100));
-    assert!(watch.continues(at(1_000), at(500), &passed(Pings::Unknown)));
-    assert!(!watch.continues(at(1_000), at(500), &passed(Pings::Answered)));
+    assert!(watch.continues(at(2_000), at(500), &passed(Pings::Unknown)));
+    assert_eq!([1_999, 2_000].map(|now| watch.continues(at(now), at(500), &passed(Pings::Answered))), [true, false]);
+    assert!(!watch.continues(at(1_000), at(950), &passed(Pings::Answered)), "the clients have stopped too");
+    assert!(!watch.continues(at(1_000), at(500), &failed(Pings::Missed, 1)));
     assert!(!watch.continues(at(1_000), at(500), &failed(Pings::Unknown, 1)));
     let clients = [1_299, 1_300, 2_400].map(|now| watch.clients(at(now)));
     assert_eq!(clients, [Clients::ServedNow, Clients::ServedRecently, Clients::Absent]);
