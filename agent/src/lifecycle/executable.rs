@@ -157,7 +157,7 @@ async fn wait_until_stuck(process: Option<Process>, limit: Duration) -> Duration
     let (start, mut slept) = (Instant::now(), Duration::ZERO);
     while slept < limit && start.elapsed() < limit.max(BUSY_TIME_MAX) {
         sleep(SAMPLE_INTERVAL).await;
-        if !process.as_ref().is_some_and(|process| process.activity().is_running) {
+        if !process.as_ref().is_some_and(|process| process.activity().is_running()) {
             slept += SAMPLE_INTERVAL;
         }
     }

@@ -61,5 +61,5 @@ fn has_live_holder(inode: u32) -> bool {
     };
     let before = holder.activity();
     thread::sleep(OBSERVATION);
-    holder.activity().shows_life_since(before)
+    holder.activity().shows_life_since(&before)
 }

@@ -165,7 +165,7 @@ impl Observer {
         self.stuck_worker = None;
         for worker in workers(&running.master).iter().filter(|worker| worker.started() < running.worker.started()) {
             let activity = worker.activity();
-            if before.get(&worker.pid()).is_some_and(|before| !activity.shows_life_since(*before)) {
+            if before.get(&worker.pid()).is_some_and(|before| is_stuck(worker, before, &activity)) {
                 self.stuck_worker = Some(worker.pid());
             }
             self.old_workers.insert(worker.pid(), activity);
@@ -223,13 +223,18 @@ fn explain_silence(running: &Running, is_closed: bool) -> Sample {
     thread::sleep(OBSERVATION);
     if is_closed && successor.is_none() {
         Sample::BetweenWorkers
-    } else if worker.activity().shows_life_since(before) || (before.is_running && has_sent_data(worker)) {
+    } else if worker.activity().shows_life_since(&before) || (before.is_running() && has_sent_data(worker)) {
         Sample::Working
     } else if is_loading(&running.master) {
         Sample::BetweenWorkers
     } else {
         Sample::Stalled
     }
+}
+
+/// One thread that spins keeps an old worker from exiting, even while its other threads wait for events.
+fn is_stuck(worker: &Process, before: &Activity, now: &Activity) -> bool {
+    if now.has_restless_thread_since(before) { !has_sent_data(worker) } else { !now.shows_life_since(before) }
 }
 
 /// Tells a worker that has no CPU time to spare from one that is spinning.
