@@ -4,6 +4,7 @@
 use std::{thread, time::Duration};
 
 use anyhow::{Result, ensure};
+use baton_ebpf::steering::FLOW_AGE_NS;
 use baton_host::clock;
 use baton_lab::{
     load::{
@@ -57,7 +58,7 @@ pub fn container(scene: &Scene, node: usize) -> Result<Container> {
 #[test]
 fn flows_into_containers_survive_a_move() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut scene = without_haproxy("nat", 20)?;
+    let mut scene = without_haproxy("nat", 3_600)?;
     let containers = [container(&scene, 0)?, container(&scene, 1)?];
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let client = scene.client()?;
@@ -84,7 +85,9 @@ fn flows_into_containers_survive_a_move() -> Result<()> {
         eprintln!("{report}");
         report.ensure_no_loss()?;
     }
+    let closed = clock::now();
     wait_until_drained(&scene)?;
+    ensure!(clock::now() < closed + FLOW_AGE_NS * 2 / 3, "the drain has waited for packets of closed connections");
     drop(containers);
     Ok(())
 }

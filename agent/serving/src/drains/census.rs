@@ -17,6 +17,8 @@ use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 pub struct Census {
     /// The number of local and translated connections of each address.
     counts: HashMap<IpAddr, usize>,
+    /// The addresses that have a translated connection.
+    translated: BTreeSet<IpAddr>,
     /// When the last listing began and ended.
     pub listed: Range<Nanos>,
 }
@@ -27,14 +29,21 @@ impl Census {
         if self.listed.start <= since {
             let began = clock::now();
             let mut counts = TcpSockets::open()?.count_by_address()?;
+            let mut translated = BTreeSet::new();
             conntrack::for_each(|flow| {
                 if let Some(vip) = flow.translated_address() {
                     *counts.entry(vip).or_default() += 1;
+                    translated.insert(vip);
                 }
             })?;
-            *self = Self { counts, listed: began..clock::now() };
+            *self = Self { counts, translated, listed: began..clock::now() };
         }
         Ok(vips.iter().filter_map(|vip| self.counts.get(vip)).sum())
+    }
+
+    /// Whether the last listing had a translated connection to one of these VIPs.
+    pub fn has_translations(&self, vips: &BTreeSet<IpAddr>) -> bool {
+        !self.translated.is_disjoint(vips)
     }
 }
 

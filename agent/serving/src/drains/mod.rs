@@ -230,15 +230,13 @@ impl DrainWorker {
         });
         info!(%group, connections, "drain started");
         // IPVS has neither sockets nor translations, so only its packets show that it has connections.
-        let progress = if drain.after_failover && !has_ipvs_connections() {
+        let uses_ipvs = has_ipvs_connections();
+        let mut progress = if drain.after_failover && !uses_ipvs {
             Progress::by_connections(now, drain.timeout, counters, connections)
         } else {
-            let last_flow = self.kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
-                warn!(%group, %error, "cannot read connectionless flows; assuming that some are active");
-                Some(now)
-            });
-            Progress::new(now, drain.timeout, counters, connections, last_flow)
+            Progress::new(now, drain.timeout, counters, connections, last_flow(&self.kernel, &drain))
         };
+        progress.has_translations = !uses_ipvs && self.census.has_translations(&drain.vips);
         // After a reboot or the death of the service, clients wait for this proof.
         let may_be_over = drain.after_failover && connections == 0;
         self.drains.insert(group.clone(), (drain, progress));
@@ -268,6 +266,9 @@ impl DrainWorker {
     fn check_drains(&mut self, since: Nanos) {
         self.drains.retain(|group, (drain, progress)| {
             let (counters, now) = (counters(&self.kernel, drain.slot), clock::now());
+            if progress.has_packets_to_explain(now, counters) {
+                progress.explain_packets(counters, last_flow(&self.kernel, drain));
+            }
             let is_announced =
                 !drain.awaits_announcement || self.announced.get(group).is_some_and(|epoch| *epoch > drain.epoch);
             let is_hopeless = is_announced && self.replies.is_hopeless(group);
@@ -299,6 +300,14 @@ impl DrainWorker {
 fn counters(kernel: &Kernel, slot: u32) -> Counters {
     let row = kernel.tables().gates().counters(slot).unwrap_or_default();
     Counters { new_flows: row.new_steered, packets: row.drained, last_packet_at: row.drained_at }
+}
+
+/// Returns when a connectionless flow of the group was last active.
+fn last_flow(kernel: &Kernel, drain: &Drain) -> Option<Nanos> {
+    kernel.last_multi_packet_flow(drain.slot).unwrap_or_else(|error| {
+        warn!(group = %drain.group, %error, "cannot read connectionless flows; assuming that some are active");
+        Some(clock::now())
+    })
 }
 
 fn has_ipvs_connections() -> bool {

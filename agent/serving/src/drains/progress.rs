@@ -36,6 +36,10 @@ pub(super) struct Progress {
     count_at: Nanos,
     /// Whether packets keep the drain open, and not only connections.
     watches_packets: bool,
+    /// Whether packets without a socket may be those of translated connections, which are counted.
+    pub has_translations: bool,
+    /// The packets up to this time were.
+    explained_until: Nanos,
 }
 
 impl Progress {
@@ -57,6 +61,8 @@ impl Progress {
             busy_until,
             count_at: now,
             watches_packets: true,
+            has_translations: false,
+            explained_until: 0,
         }
     }
 
@@ -81,9 +87,25 @@ impl Progress {
             self.busy_until = self.busy_until.max(now + QUIET_PERIOD);
         }
         let last_packet = counters.last_packet_at;
-        let has_flows = last_packet >= self.began && now < last_packet.saturating_add(FLOW_AGE_NS);
+        let has_flows = self.is_unexplained(last_packet) && now < last_packet.saturating_add(FLOW_AGE_NS);
         let is_busy = self.watches_packets && (has_flows || now < self.busy_until);
         self.is_overdue(now) || (!is_busy && now >= self.count_at)
+    }
+
+    /// Whether packets without a socket have stopped, and may have been those of translated connections.
+    pub fn has_packets_to_explain(&self, now: Nanos, counters: Counters) -> bool {
+        let last_packet = counters.last_packet_at;
+        self.has_translations && self.is_unexplained(last_packet) && now >= last_packet + QUIET_PERIOD
+    }
+
+    /// Records that only connectionless flows, the last of which was active at `last_flow`, cannot be counted.
+    pub fn explain_packets(&mut self, counters: Counters, last_flow: Option<Nanos>) {
+        self.explained_until = counters.last_packet_at;
+        self.busy_until = self.busy_until.max(last_flow.map_or(0, |last| last.saturating_add(FLOW_AGE_NS)));
+    }
+
+    const fn is_unexplained(&self, packet_at: Nanos) -> bool {
+        packet_at >= self.began && packet_at > self.explained_until
     }
 
     /// Records how long a count of the connections took.
@@ -146,6 +168,19 @@ mod tests {
     fn a_connectionless_packet_during_the_drain_extends_it() {
         let counters = Counters { last_packet_at: START + SECOND, ..INITIAL };
         assert_counts_from(&mut drain(None), START + SECOND + FLOW_AGE_NS, counters);
+    }
+
+    #[test]
+    fn packets_of_translated_connections_extend_the_drain_only_beside_a_connectionless_flow() {
+        let counters = Counters { last_packet_at: START + SECOND, ..INITIAL };
+        let (mut progress, quiet_at) = (drain(None), START + SECOND + QUIET_PERIOD);
+        assert!(!progress.has_packets_to_explain(quiet_at, counters), "another balancer in the kernel may have them");
+        progress.has_translations = true;
+        assert_eq!([quiet_at - 1, quiet_at].map(|now| progress.has_packets_to_explain(now, counters)), [false, true]);
+        progress.explain_packets(counters, None);
+        assert!(progress.should_count(quiet_at, counters) && !progress.has_packets_to_explain(quiet_at, counters));
+        progress.explain_packets(counters, Some(START));
+        assert_counts_from(&mut progress, START + FLOW_AGE_NS, counters);
     }
 
     #[test]
