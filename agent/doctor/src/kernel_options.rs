@@ -1,45 +1,41 @@
-//! Compares the kernel's build options with those of the features that cannot be tried without side
-//! effects, such as enabling connection tracking.
+//! Tries the kernel features that only some configurations use.
 
-use std::{fs, io};
-
-use flate2::read::GzDecoder;
+use baton_netlink::{conntrack, rule};
+use rustix::{net::AddressFamily, process::geteuid};
 
 use super::Finding;
 
-/// Each feature with its options. docs/reference/support-matrix.md has the same list.
-const FEATURES: [(&str, &[&str]); 3] = [
-    ("tracking connections without polling", &["CONFIG_CGROUP_BPF"]),
-    ("draining connections behind NAT", &["CONFIG_NF_CT_NETLINK"]),
-    ("routing rules and BIRD", &["CONFIG_IP_MULTIPLE_TABLES", "CONFIG_IPV6_MULTIPLE_TABLES"]),
-];
 const SUBJECT: &str = "kernel options";
 
 pub(super) fn findings() -> Vec<Finding> {
-    let installed = format!("/boot/config-{}", rustix::system::uname().release().to_string_lossy());
-    let embedded = fs::File::open("/proc/config.gz").and_then(|file| io::read_to_string(GzDecoder::new(file)));
-    match embedded.or_else(|_| fs::read_to_string(&installed)) {
-        Ok(text) => evaluate(&text),
-        Err(_) => {
-            vec![Finding::good(SUBJECT, format!("not checked, because /proc/config.gz and {installed} cannot be read"))]
-        }
+    if !geteuid().is_root() {
+        return vec![Finding::good(SUBJECT, "not checked, because that needs root")];
     }
+    let rules = |family: AddressFamily| rule::try_list(family.as_raw() as u8).err().map(|error| error.to_string());
+    // docs/reference/support-matrix.md has the same list.
+    evaluate([
+        ("tracking connections without polling", "CONFIG_CGROUP_BPF", baton_recovery::find_polling_reason()),
+        (
+            "draining connections behind NAT",
+            "CONFIG_NF_CT_NETLINK",
+            conntrack::try_list().err().map(|it| it.to_string()),
+        ),
+        ("IPv4 routing rules and BIRD", "CONFIG_IP_MULTIPLE_TABLES", rules(AddressFamily::INET)),
+        ("IPv6 routing rules and BIRD", "CONFIG_IPV6_MULTIPLE_TABLES", rules(AddressFamily::INET6)),
+    ])
 }
 
-fn evaluate(text: &str) -> Vec<Finding> {
-    let is_set = |option: &str| text.lines().any(|line| matches!(line.strip_prefix(option), Some("=y" | "=m")));
+/// Each trial has a feature, its option, and the reason why it has failed.
+fn evaluate<'a>(trials: impl IntoIterator<Item = (&'a str, &'a str, Option<String>)>) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (feature, options) in FEATURES {
-        for option in options.iter().filter(|option| !is_set(option)) {
-            let cause = format!("{option} is not set, and is needed for {feature}");
-            found.push(Finding::doubtful(
-                SUBJECT,
-                cause,
-                "if you need this feature, use a kernel that is built with it",
-            ));
+    for (feature, option, failure) in trials {
+        if let Some(failure) = failure {
+            let next =
+                format!("if you need this feature, run the agent outside a container, on a kernel with {option}");
+            found.push(Finding::note(SUBJECT, format!("not available: {feature} ({failure})"), next));
         }
     }
-    if found.is_empty() { vec![Finding::good(SUBJECT, "the options of all features are set")] } else { found }
+    if found.is_empty() { vec![Finding::good(SUBJECT, "all optional features work")] } else { found }
 }
 
 #[cfg(test)]
@@ -47,14 +43,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_missing_option_is_reported_and_documented() {
-        let options = || FEATURES.iter().flat_map(|(_, options)| *options);
-        for missing in options() {
-            let line =
-                |option| if option == missing { format!("# {option} is not set\n") } else { format!("{option}=m\n") };
-            let found = evaluate(&options().map(line).collect::<String>());
-            assert!(found.len() == 1 && found[0].cause.starts_with(&format!("{missing} is not set")), "{missing}");
-            assert!(include_str!("../../../docs/reference/support-matrix.md").contains(&format!("`{missing}`")));
-        }
+    fn only_a_feature_that_has_failed_is_named_with_its_cause_and_option() {
+        let found = evaluate([("draining", "CONFIG_A", None), ("tracking", "CONFIG_B", Some("no cgroup".to_owned()))]);
+        let text = format!("{found:?}");
+        assert!(
+            text.contains("tracking (no cgroup)") && text.contains("CONFIG_B") && !text.contains("CONFIG_A"),
+            "{text}"
+        );
     }
 }

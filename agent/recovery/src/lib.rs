@@ -38,7 +38,7 @@ use baton_types::{
     ids::{Epoch, GroupId, Incarnation, VoterId},
 };
 
-pub use linux::worker::Recovery;
+pub use linux::{source::find_polling_reason, worker::Recovery};
 pub use replication::message::is_replication_message;
 pub use sweep::Outcome;
 

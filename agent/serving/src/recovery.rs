@@ -133,6 +133,8 @@ pub struct ConnectionRecovery {
     peers: BTreeMap<VoterId, Incarnation>,
     offline: BTreeSet<GroupId>,
     totals: BTreeMap<GroupId, ResetTotals>,
+    /// A trial tracks nothing, but shows what would follow the cutover.
+    polling_reason_of_trial: Option<String>,
 }
 
 impl ConnectionRecovery {
@@ -144,6 +146,7 @@ impl ConnectionRecovery {
             peers: BTreeMap::new(),
             offline: BTreeSet::new(),
             totals: BTreeMap::new(),
+            polling_reason_of_trial: None,
         }
     }
 
@@ -165,7 +168,7 @@ impl ConnectionRecovery {
     /// Returns the notes for the status.
     pub fn advisories(&self) -> impl Iterator<Item = String> {
         let status = self.recovery.status();
-        let polling = status.polling_reason.map(|reason| {
+        let polling = status.polling_reason.or_else(|| self.polling_reason_of_trial.clone()).map(|reason| {
             format!("connections are tracked by polling, so the newest ones may hang after a failover: {reason}")
         });
         let overflow = (status.overflows > 0).then(|| {
@@ -194,6 +197,7 @@ impl Component for ConnectionRecovery {
             let groups = tracked_groups(&snapshot.active);
             self.nodes = groups.iter().flat_map(|group| &group.nodes).fold(0, |nodes, node| nodes | node.bit());
             self.recovery.set_groups(groups);
+            self.polling_reason_of_trial = polling_reason_of_trial(snapshot.config());
         }
         let is_offline = |id: &&GroupId| snapshot.view.has_interface_down(id);
         let offline = snapshot.config().shared.groups.keys().filter(is_offline).cloned().collect();
@@ -219,6 +223,13 @@ impl Component for ConnectionRecovery {
             self.recovery.set_peers(self.peers.clone());
         }
     }
+}
+
+fn polling_reason_of_trial(config: &baton_config::Config) -> Option<String> {
+    let mut groups = config.as_written().groups.values();
+    let would_track =
+        groups.any(|it| it.reset_connections && it.nodes.contains(&config.this.id) && !it.vips.is_empty());
+    if config.is_trial() && would_track { baton_recovery::find_polling_reason() } else { None }
 }
 
 fn describe(report: &Report) -> String {

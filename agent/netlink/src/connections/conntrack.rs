@@ -96,11 +96,26 @@ pub(super) fn for_each_entry(mut visit: impl FnMut(&[ConntrackAttribute])) -> Re
     if fs::read_to_string(COUNT).map_or(true, |count| count.trim() == "0") {
         return Ok(());
     }
+    match list(&mut visit) {
+        Err(error) if matches!(error.errno(), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PERM)) => {
+            tracing::debug!(%error, "connections into containers and guests cannot be counted");
+            Ok(())
+        }
+        result => result,
+    }
+}
+
+/// Fails if the machine tracks connections, but cannot list them. This loads no module that is not in use.
+pub fn try_list() -> Result<(), NetlinkError> {
+    if fs::exists(COUNT).unwrap_or(false) { list(&mut |_| {}) } else { Ok(()) }
+}
+
+fn list(visit: &mut dyn FnMut(&[ConntrackAttribute])) -> Result<(), NetlinkError> {
     let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
     let request = NetfilterMessage::new(header, ConntrackMessage::Get(Vec::new()));
     let mut result = Ok(());
     // An interrupted dump is acceptable, because callers poll again.
-    let dump = NetlinkSocket::open(NETLINK_NETFILTER)?.dump(
+    NetlinkSocket::open(NETLINK_NETFILTER)?.dump(
         NetlinkSerializable::message_type(&request),
         &request,
         "tracked connections",
@@ -108,14 +123,8 @@ pub(super) fn for_each_entry(mut visit: impl FnMut(&[ConntrackAttribute])) -> Re
             Ok(NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry))) => visit(&entry),
             _ => result = Err(UNDECODABLE),
         },
-    );
-    match dump {
-        Err(error) if matches!(error.errno(), Some(Errno::INVAL | Errno::OPNOTSUPP | Errno::PERM)) => {
-            tracing::debug!(%error, "connections into containers and guests cannot be counted");
-            Ok(())
-        }
-        dump => dump.and(result),
-    }
+    )?;
+    result
 }
 
 /// Converts an entry of the table. Returns `None` for a TCP connection that has ended.

@@ -41,6 +41,13 @@ pub fn has_custom_tables() -> Result<bool, NetlinkError> {
     Ok(found)
 }
 
+/// Fails if the kernel has no routing rules for a family, `AF_INET` or `AF_INET6`.
+pub fn try_list(family: u8) -> Result<(), NetlinkError> {
+    let mut request = RuleMessage::default();
+    request.header.family = family.into();
+    NetlinkSocket::open(NETLINK_ROUTE)?.dump(libc::RTM_GETRULE, &request, "routing rules", |_, _| {}).map(drop)
+}
+
 impl Rule {
     /// Describes the rule for error messages.
     pub fn describe(&self) -> String {

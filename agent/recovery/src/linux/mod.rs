@@ -5,5 +5,5 @@ mod courier;
 mod packet;
 mod sockets;
 mod sockops;
-mod source;
+pub mod source;
 pub mod worker;

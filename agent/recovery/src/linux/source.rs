@@ -24,6 +24,12 @@ use crate::{
 /// How often an owner checks whether the machine has begun to translate addresses.
 const CONNTRACK_CHECK_INTERVAL: Nanos = 2_000 * MILLISECOND;
 
+/// Returns why this machine would track connections by polling, if it would.
+pub fn find_polling_reason() -> Option<String> {
+    let no_address = BTreeSet::from([IpAddr::from([0; 4])]);
+    SocketEvents::attach(&no_address).err().map(|error| format!("{error:#}"))
+}
+
 #[derive(Default)]
 pub struct KernelSource {
     vips: BTreeSet<IpAddr>,
