@@ -22,6 +22,8 @@ use crate::{
 const CERTIFICATES: &str = "/usr/share/ca-certificates/mozilla";
 /// The Debian packages whose files the image contains.
 const CREDITED: [&str; 4] = ["libc6", "libgcc-s1", "busybox-static", "ca-certificates"];
+/// The licenses to which their copyright files refer.
+const LICENSES: &str = "/usr/share/common-licenses";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Options of `image`.
@@ -102,10 +104,13 @@ fn fill(image: &Path, binary: &Path) -> Result<()> {
         copy(&root().join(license), &format!("usr/share/doc/baton/{license}"))?;
     }
     for credit in CREDITED.map(|package| format!("/usr/share/doc/{package}/copyright")) {
-        if Path::new(&credit).exists() {
-            copy(Path::new(&credit), &credit)?;
-        }
+        copy(Path::new(&credit), &credit)?;
     }
+    for license in fs::read_dir(LICENSES)? {
+        let path = license?.path();
+        copy(&path, &path.to_string_lossy())?;
+    }
+    fs::write(image.join("usr/share/doc/SOURCES"), sources()?)?;
     for dir in ["etc/baton", "etc/ssl/certs", "run", "tmp", "var/lib/baton"] {
         fs::create_dir_all(image.join(dir))?;
     }
@@ -120,6 +125,13 @@ fn fill(image: &Path, binary: &Path) -> Result<()> {
     }
     certificates.sort();
     Ok(fs::write(image.join("etc/ssl/certs/ca-certificates.crt"), certificates.concat())?)
+}
+
+/// Returns the text that says where the source of the Debian packages is.
+fn sources() -> Result<String> {
+    let format = "${Package}: https://snapshot.debian.org/package/${source:Package}/${source:Version}/\\n";
+    let list = output(Command::new("dpkg-query").args(["--show", "--showformat", format]).args(CREDITED))?;
+    Ok(format!("This image has unchanged files of these Debian packages. Their complete source is at:\n\n{list}\n"))
 }
 
 /// The same files always give the same archive, whoever builds it.
