@@ -182,9 +182,10 @@ impl Node {
         now >= self.active_at + IDLE_AFTER
     }
 
-    /// The progress counter must increase well before the other members consider the agent hung.
+    /// The progress counter must increase well before the other members consider the agent hung. By default,
+    /// every second increase coincides with an [`IDLE_STEP`].
     fn progress_interval(&self) -> Nanos {
-        self.core.settings().timing.hang_timeout_ns / 4
+        self.core.settings().timing.hang_timeout_ns * 3 / 10
     }
 
     fn wake(&mut self, io: &mut Io<impl Platform>) -> Result<(), String> {

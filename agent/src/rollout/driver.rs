@@ -30,6 +30,8 @@ const REASON_CHARS_MAX: usize = 400;
 const TICK: Duration = Duration::from_millis(50);
 /// How often a node checks whether an operator has accepted the loss of its changes.
 const LOSS_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long without news or an action, the driver looks at one snapshot per second.
+const IDLE_AFTER: Duration = Duration::from_secs(10);
 
 struct Driver {
     rollouts: Arc<Rollouts>,
@@ -48,6 +50,8 @@ impl Rollouts {
     /// Runs until the agent exits.
     pub async fn drive(self: Arc<Self>, service: Arc<AdminService>) {
         let mut snapshots = self.node.subscribe();
+        let mut news = self.node.board.news();
+        let mut active_at = now();
         let mut driver = Driver {
             rollouts: Arc::clone(&self),
             service,
@@ -80,10 +84,14 @@ impl Rollouts {
                     driver.on_result(began, action, result);
                     // The next decision needs a snapshot that shows the result.
                     self.node.snapshot().await;
+                    active_at = now();
                 }
             }
+            let is_idle = now() >= active_at + IDLE_AFTER;
             tokio::select! {
-                changed = snapshots.changed() => if changed.is_err() { return },
+                changed = snapshots.changed(), if !is_idle => if changed.is_err() { return },
+                Ok(()) = news.changed() => active_at = now(),
+                () = workers::tick(), if is_idle => {}
                 () = sleep(TICK), if progress.installation.unconfirmed.is_some() || driver.last_error.is_some() => {}
             }
         }

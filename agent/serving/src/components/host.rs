@@ -1,6 +1,6 @@
 //! The thread that runs the components and performs their actions.
 
-use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc};
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tracing::warn;
@@ -13,7 +13,7 @@ use crate::{
         rejected_traffic::{self, RejectedTraffic},
         scores::Scores,
     },
-    node::{NodeHandle, Snapshot},
+    node::{NodeHandle, Snapshot, timer::Timer},
     reachability::{Assessor, Conflicts, NeighborListener, examine, probe_vips, read_traffic},
     recovery::ConnectionRecovery,
     requests::{resource_requests::ResourceRequests, run_queries::RunQueries},
@@ -102,10 +102,15 @@ pub fn spawn(
     subscribers: watch::Sender<Option<Arc<Snapshot>>>,
 ) -> io::Result<mpsc::Sender<Update>> {
     let runtime = workers::runtime()?;
+    // A timer of Tokio wakes the thread twice for a deadline that is more than 64 ms away.
+    let timer = {
+        let _context = runtime.enter();
+        Timer::new()?
+    };
     let (sender, updates) = mpsc::channel(UPDATES_MAX);
     let host =
         Host { components: Components::new(sources), runs: Arc::default(), listener: None, node, recorder, drains };
-    workers::COMPONENTS.spawn_once(move || workers::block_on(&runtime, host.run(updates, subscribers)))?;
+    workers::COMPONENTS.spawn_once(move || workers::block_on(&runtime, host.run(updates, subscribers, timer)))?;
     Ok(sender)
 }
 
@@ -119,18 +124,24 @@ struct Host {
 }
 
 impl Host {
-    async fn run(mut self, mut updates: mpsc::Receiver<Update>, subscribers: watch::Sender<Option<Arc<Snapshot>>>) {
+    async fn run(
+        mut self,
+        mut updates: mpsc::Receiver<Update>,
+        subscribers: watch::Sender<Option<Arc<Snapshot>>>,
+        timer: Timer,
+    ) {
         let mut last: Option<Arc<Snapshot>> = None;
         loop {
             let deadline = self.components.all().iter().filter_map(|component| component.deadline()).min();
-            let wait = Duration::from_nanos(deadline.unwrap_or(0).saturating_sub(clock::now()));
+            // This fails only for an invalid time, and the next snapshot ends the wait in any case.
+            timer.arm(deadline).ok();
             let Update { snapshot, mut events, calls } = tokio::select! {
                 biased;
                 update = updates.recv() => match update {
                     Some(update) => update,
                     None => return,
                 },
-                () = tokio::time::sleep(wait), if deadline.is_some() => {
+                Ok(()) = timer.fired() => {
                     let Some(snapshot) = last.clone() else { continue };
                     Update { snapshot, events: Vec::new(), calls: Vec::new() }
                 }

@@ -14,7 +14,7 @@ mod rejected_start;
 pub mod settings;
 mod snapshot;
 mod supervisor;
-mod timer;
+pub(crate) mod timer;
 mod transport;
 
 use std::{
