@@ -10,3 +10,4 @@ mod sd_notify;
 pub mod serve;
 mod shutdown_drain;
 pub mod start_events;
+mod untested_vips;

@@ -12,7 +12,7 @@ use tokio::{
 };
 use tracing::{error, info};
 
-use crate::lifecycle::start_events;
+use super::{start_events, untested_vips::UntestedVips};
 use baton_cluster::ids::GroupId;
 use baton_config::{ClusterConfig, Config, Group};
 use baton_kernel::{Interface, Kernel};
@@ -24,7 +24,7 @@ use baton_serving::{
     },
     executor::Stack,
     groups::GroupUpdate,
-    node::{NodeHandle, settings},
+    node::{NodeHandle, Snapshot, settings},
     stacks::{self, StackBuilder},
 };
 
@@ -33,6 +33,8 @@ use baton_telemetry::{history::History, recorder::Recorder};
 
 /// The delay before another attempt to enable withheld VIPs.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// The delay before a VIP that is in use is tested again. An owner reports a conflict within this time.
+const RETEST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Returns whether the agent can go from `old` to `new` without executing itself again.
 /// `is_privileged` is false if the agent has dropped the capabilities that resources may need.
@@ -84,6 +86,7 @@ struct VipState {
     history: VipHistory,
     /// Whether all nodes have been seen with the active configuration.
     all_agree: bool,
+    untested: UntestedVips,
 }
 
 pub struct Reconfigurer {
@@ -92,8 +95,10 @@ pub struct Reconfigurer {
 }
 
 impl Reconfigurer {
-    pub fn new(targets: Targets, history: VipHistory) -> Self {
-        Self { targets, vips: Mutex::new(VipState { history, all_agree: false }) }
+    /// `untested` has the new VIPs for which nothing has asked whether they are in use.
+    pub fn new(targets: Targets, history: VipHistory, untested: BTreeSet<IpAddr>) -> Self {
+        let untested = UntestedVips::new(untested);
+        Self { targets, vips: Mutex::new(VipState { history, all_agree: false, untested }) }
     }
 
     /// Applies a validated configuration for which [`is_possible`] holds. Each intermediate state
@@ -194,27 +199,31 @@ impl Reconfigurer {
             let current = snapshot.filter(|snapshot| {
                 Arc::ptr_eq(&snapshot.active, &active) && snapshot.digest() == active.config.digest as u32
             });
-            let release = match current {
-                Some(snapshot) if !vips.all_agree => withheld::evaluate(&snapshot),
-                _ => None,
-            };
-            let released = match release {
-                Some(release) => workers::step(workers::IO_LIMIT, self.release(&mut vips, &active, release)).await,
-                None => Ok(()),
+            let released = match current {
+                Some(snapshot) if !vips.all_agree => {
+                    workers::step(workers::IO_LIMIT, self.release(&mut vips, &snapshot)).await
+                }
+                _ => Ok(()),
             };
             let all_agree = vips.all_agree;
             drop(vips);
             if let Err(error) = released {
                 error!(error = format!("{error:#}"), "cannot enable new VIPs; retrying");
                 sleep(RETRY_INTERVAL).await;
+            } else if !self.targets.store.active().withheld.in_use.is_empty() {
+                sleep(RETEST_INTERVAL).await;
             } else if all_agree && changes.changed().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn release(&self, vips: &mut VipState, active: &ActiveConfig, release: Release) -> anyhow::Result<()> {
-        let (Release { withheld, all_agree }, config) = (release, &active.config);
+    async fn release(&self, vips: &mut VipState, snapshot: &Snapshot) -> anyhow::Result<()> {
+        let Some(mut release) = withheld::evaluate(snapshot) else { return Ok(()) };
+        vips.untested.restrict(snapshot, &mut release).await;
+        let Release { withheld, all_agree } = release;
+        let active = &*snapshot.active;
+        let config = &active.config;
         if withheld != active.withheld {
             self.set_gate_vips(active, &withheld)?;
         }

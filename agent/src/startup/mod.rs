@@ -226,7 +226,8 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
 
     let device_tests = Arc::new(device_tests::DeviceTests::new(&config));
     let routers = Sampler::new(store.clone(), node.clone());
-    let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history));
+    let untested = if reloaded { Default::default() } else { store.active().withheld.new.clone() };
+    let reconfigurer = Arc::new(Reconfigurer::new(targets, vip_history, untested));
     let rollouts = Arc::new(Rollouts {
         reports: Arc::clone(&reports),
         store: store.clone(),

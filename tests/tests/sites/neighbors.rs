@@ -3,7 +3,7 @@
 use std::{fs, thread, time::Duration};
 
 use anyhow::{Result, ensure};
-use baton_lab::sites::{Product, Trait::*, nft};
+use baton_lab::sites::{Product, Trait::*, exercise::Exercise, nft};
 
 use super::{append, configuration, ensure_refused, on_site};
 
@@ -27,6 +27,46 @@ fn the_address_of_another_machine_is_refused_as_a_vip() -> Result<()> {
         let preview = exercise.command(owner, &["config", "apply", "--dry-run"])?;
         ensure!(!preview.contains("in use") && !preview.contains("warning"), "{preview}");
         Ok(fs::write(configuration(exercise, owner), before)?)
+    })
+}
+
+#[test]
+fn a_vip_that_is_added_to_stopped_agents_waits_until_its_address_is_free() -> Result<()> {
+    on_site(&[OneInterface], Product::NetworkPair, |exercise, _| {
+        let neighbor = exercise.scene.lab.client()?.ns.clone();
+        neighbor.ip("address add 192.0.2.101/24 dev front0")?;
+        exercise.scene.system.stop()?;
+        for node in [0, 1] {
+            append(exercise, node, &(vip(101) + &vip(102)))?;
+        }
+        exercise.scene.system.start(&exercise.scene.lab)?;
+        let holders = |exercise: &Exercise, host: u8| -> Result<usize> {
+            let mut count = 0;
+            for node in &exercise.scene.lab.nodes {
+                let list = String::from_utf8(node.ns.command("ip").arg("address").output()?.stdout)?;
+                count += usize::from(list.contains(&format!("192.0.2.{host}/")));
+            }
+            Ok(count)
+        };
+        exercise.eventually(|exercise| {
+            let problems = format!("{:?}", exercise.problems(0)?);
+            ensure!(problems.contains("until it is free") && holders(exercise, 102)? == 1, "{problems}");
+            Ok(())
+        })?;
+        ensure!(holders(exercise, 101)? == 0, "a node has taken the address of another machine");
+
+        neighbor.ip("address del 192.0.2.101/24 dev front0")?;
+        exercise.eventually(|exercise| {
+            ensure!(holders(exercise, 101)? == 1, "the free address is not served");
+            Ok(())
+        })?;
+        // The standby must have enabled the VIPs too, although the owner answers for them.
+        exercise.command(0, &["move", "web", "--no-drain"])?;
+        exercise.eventually(|exercise| {
+            let problems = [exercise.problems(0)?, exercise.problems(1)?].concat();
+            ensure!(problems.is_empty() && holders(exercise, 101)? == 1, "{problems:?}");
+            Ok(())
+        })
     })
 }
 

@@ -130,7 +130,7 @@ pub fn vips(node: &str, group: &ServedGroup<'_>) -> Vec<Condition> {
             let next = "If this persists, check whether a network manager removes it";
             found.push(problem(&catalog::VIP_MISSING, cause).item(address).next(next));
         }
-        if let Some(others) = &vip.waits_for {
+        if let (Some(others), None) = (&vip.waits_for, &vip.claimed_by) {
             let cause = format!(
                 "VIP {address} of {name} is not served yet, because a node with a different configuration may serve it"
             );
@@ -140,6 +140,8 @@ pub fn vips(node: &str, group: &ServedGroup<'_>) -> Vec<Condition> {
             let mut cause = format!("address conflict: MAC address {} also claims VIP {address}", claim.mac);
             if claim.is_previous_owner {
                 cause += "; it is the previous owner, and no gate blocks it";
+            } else if vip.waits_for.is_some() {
+                cause += "; Baton does not serve this new VIP until it is free";
             }
             let next = "Find that machine and remove the address from it";
             found.push(problem(&catalog::ADDRESS_CONFLICT, cause).item(address).next(next));

@@ -104,6 +104,8 @@ impl Facts {
     fn vip(&self, group: &Group, vip: &Vip) -> VipStatus {
         let snapshot = &self.snapshot;
         let device = vip.interface.get(&snapshot.me()).cloned().unwrap_or_default();
+        let holder = snapshot.active.withheld.in_use.get(&vip.address);
+        let holder = holder.map(|mac| AddressConflict { mac: mac.clone(), ago_ns: 0, is_previous_owner: false });
         VipStatus {
             address: format!("{}/{}", vip.address, vip.prefix),
             present: if snapshot.config().has_local_routes(group) {
@@ -111,7 +113,7 @@ impl Facts {
             } else {
                 snapshot.datapath.network.has(&device, vip.address)
             },
-            claimed_by: self.claims.get(&vip.address).cloned(),
+            claimed_by: holder.or_else(|| self.claims.get(&vip.address).cloned()),
             waits_for: withheld::waits_for(snapshot, &vip.address),
             device,
         }

@@ -37,6 +37,8 @@ pub struct Withheld {
     pub new: BTreeSet<IpAddr>,
     /// VIPs that could not be removed from an interface.
     pub not_removed: BTreeSet<IpAddr>,
+    /// The new VIPs that another machine has, with its MAC address.
+    pub in_use: BTreeMap<IpAddr, String>,
 }
 
 impl Withheld {

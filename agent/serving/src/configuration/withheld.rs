@@ -42,10 +42,13 @@ pub fn evaluate(snapshot: &Snapshot) -> Option<Release> {
 pub fn outage(snapshot: &Snapshot, group: &GroupId) -> Option<AnnouncementProblem> {
     let vips = &snapshot.config().shared.groups.get(group)?.vips;
     let withholds_all = !vips.is_empty() && vips.iter().all(|vip| snapshot.active.withheld.has(&vip.address));
+    let is_in_use = vips.iter().any(|vip| snapshot.active.withheld.in_use.contains_key(&vip.address));
+    let cause =
+        if is_in_use { "another machine has the address" } else { "all nodes need the same configuration first" };
     (withholds_all && snapshot.owned_epoch(group).is_some()).then(|| AnnouncementProblem {
         method: "the change of its VIPs".to_owned(),
         was_confirmed: false,
-        error: Some("all nodes need the same configuration first".to_owned()),
+        error: Some(cause.to_owned()),
     })
 }
 

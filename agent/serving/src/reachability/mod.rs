@@ -23,7 +23,7 @@ pub use self::{
     examination::{Observation, examine},
     layout::has_prober,
     neighbor_listener::{NeighborListener, VipConflict},
-    new_vips::test_new_vips,
+    new_vips::{test_new_vips, test_vips},
     readings::read_traffic,
     vip_probe::probe_vips,
 };

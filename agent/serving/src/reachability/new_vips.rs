@@ -19,19 +19,25 @@ const TESTED_MAX: usize = 10;
 /// routed VIPs.
 pub async fn test_new_vips(running: Option<&Config>, next: &Config) -> VipTest {
     let known: BTreeSet<IpAddr> = running.iter().flat_map(|config| config.shared.vip_addresses()).collect();
+    let test = test_vips(next, |vip| !known.contains(vip)).await;
+    VipTest { missing_target: find_missing_target(running, next).await, ..test }
+}
+
+/// Tests whether another machine has any of the selected VIPs.
+pub async fn test_vips(config: &Config, is_selected: impl Fn(&IpAddr) -> bool) -> VipTest {
     let mut by_interface: BTreeMap<&String, Vec<IpAddr>> = BTreeMap::new();
-    for group in next.shared.groups.values().filter(|group| group.is_on_one_segment()) {
-        for vip in group.vips.iter().filter(|vip| !known.contains(&vip.address)) {
-            if let Some(interface) = vip.interface.get(&next.this.id) {
+    for group in config.shared.groups.values().filter(|group| group.is_on_one_segment()) {
+        for vip in group.vips.iter().filter(|vip| is_selected(&vip.address)) {
+            if let Some(interface) = vip.interface.get(&config.this.id) {
                 by_interface.entry(interface).or_default().push(vip.address);
             }
         }
     }
     let share = TESTED_MAX.div_ceil(by_interface.len().max(1));
-    let mut test = VipTest { missing_target: find_missing_target(running, next).await, ..VipTest::default() };
+    let mut test = VipTest::default();
     for (interface, vips) in by_interface {
-        if let Err(error) = test_interface(next, interface, vips, share, &mut test).await {
-            test.warnings.push(format!("{} cannot test whether the new VIPs are in use: {error}", next.this.name));
+        if let Err(error) = test_interface(config, interface, vips, share, &mut test).await {
+            test.warnings.push(format!("{} cannot test whether the new VIPs are in use: {error}", config.this.name));
         }
     }
     test

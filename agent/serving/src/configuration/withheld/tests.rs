@@ -10,7 +10,8 @@ const NOT_REMOVED: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 13));
 fn reloaded(text: &str) -> Fixture {
     let mut node = Fixture::new(text);
     node.reload(&format!("{text}[[group.vip]]\naddress = \"{MOVED}/24\"\n[[group.vip]]\naddress = \"{NEW}/24\"\n"));
-    node.active.withheld = Withheld { moved: [MOVED].into(), new: [NEW].into(), not_removed: [NOT_REMOVED].into() };
+    node.active.withheld =
+        Withheld { moved: [MOVED].into(), new: [NEW].into(), not_removed: [NOT_REMOVED].into(), ..Withheld::default() };
     node
 }
 
