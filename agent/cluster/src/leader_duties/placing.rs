@@ -7,7 +7,7 @@ use super::{
     moves::{MoveSupervisor, propose_drained, propose_prepare},
 };
 use crate::{
-    entry::{Entry, MoveReason},
+    entry::{Cause, Entry, MoveReason},
     failover::rounds::STARTUP_GRACE,
     ids::{Epoch, GroupId, Nanos, VoterId},
     placement::{
@@ -130,7 +130,7 @@ impl Placer {
             return entry;
         }
         self.pending_successors.remove(group);
-        let Some(to) = self.successor(ctx, group, *node) else {
+        let Some(to) = self.successor(ctx, group, *node, *reason) else {
             return entry;
         };
         self.pending_successors.insert(group.clone(), (*epoch, to));
@@ -147,7 +147,7 @@ impl Placer {
 
     /// Chooses the next owner of a group that is being released. A group with constraints gets none
     /// here and is placed after its release, because several releases may be in flight.
-    fn successor(&mut self, ctx: &Context<'_>, id: &GroupId, owner: VoterId) -> Option<VoterId> {
+    fn successor(&mut self, ctx: &Context<'_>, id: &GroupId, owner: VoterId, cause: Cause) -> Option<VoterId> {
         let settings = ctx.settings.group(id).filter(|g| g.constraints == Constraints::default())?;
         let load = self.load(ctx);
         let others = |other: &GroupId, _: &GroupState| (other != id).then_some(PinReason::Round);
@@ -156,7 +156,7 @@ impl Placer {
             planned.load = load.get(node).copied().unwrap_or(0);
         }
         let step = placement::plan(&input).steps.into_iter().find(|s| s.group == *id && s.waits.is_empty())?;
-        let settled = ctx.now >= ctx.detector.start + STARTUP_GRACE;
+        let settled = ctx.now >= ctx.detector.start + STARTUP_GRACE || interrupts_service(cause);
         let planned = step.to.filter(|to| settled || !placement::awaits_better(ctx, settings, *to, &load))?;
         let is_reachable = |node: VoterId| ctx.finding(id, node).verdict() == Verdict::Reachable;
         if ctx.finding(id, owner) != Finding::Silent || is_reachable(planned) {
@@ -210,6 +210,12 @@ fn migrations_by_source(ctx: &Context<'_>) -> BTreeMap<VoterId, usize> {
     leaving
 }
 
+/// Whether a group had been running until it lost its owner. It then waits for no better node, even if the leader has
+/// just started.
+const fn interrupts_service(cause: Cause) -> bool {
+    !matches!(cause, Cause::Initial | Cause::Restart)
+}
+
 fn propose_assign(
     ctx: &Context<'_>,
     id: &GroupId,
@@ -222,7 +228,9 @@ fn propose_assign(
         return;
     };
     let settled = ctx.detector.start + STARTUP_GRACE;
-    if ctx.now < settled && placement::awaits_better(ctx, settings, to, load) {
+    let has_just_lost_owner =
+        interrupts_service(group.cause) && ctx.state.voters.get(&ctx.me()).is_some_and(|me| group.since > me.barrier);
+    if ctx.now < settled && !has_just_lost_owner && placement::awaits_better(ctx, settings, to, load) {
         out.wake_at(settled);
         return;
     }

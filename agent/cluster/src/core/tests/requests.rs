@@ -255,3 +255,15 @@ fn a_better_node_is_waited_for_only_at_the_start() {
     lab.until(1_000, "node 1 serves", |l| l.server() == Some(v(1)));
     lab.assert_safe();
 }
+
+#[test]
+fn a_leader_that_has_just_started_does_not_wait_for_the_node_that_has_failed() {
+    let web = GroupSettings { prefers: vec![(v(1), 10)], ..GroupSettings::anywhere("web") };
+    let mut lab = Lab::with(&[Role::Node, Role::Node, Role::Arbiter], vec![web], 0);
+    lab.until(1_000, "node 1 serves", |l| l.server() == Some(v(1)));
+    [1, 2].into_iter().for_each(|node| lab.host(v(node)).interfaces_up = false);
+    lab.run_ms(200);
+    lab.host(v(2)).interfaces_up = true;
+    lab.until(500, "node 2 serves", |l| l.server() == Some(v(2)));
+    lab.assert_safe();
+}
