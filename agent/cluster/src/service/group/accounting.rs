@@ -95,7 +95,10 @@ impl GroupWatch {
             self.ledger.count_unseen(seen.now.since(lapse.end));
             self.ledger.explain(&format!("{} was paused", seen.me().name()));
         } else if !seen.holds_lease() {
-            self.ledger.extend_service(seen.lease_end);
+            // A late acknowledgment or a longer duration also moves the end of a lease that has long expired.
+            if !elapsed.is_behind {
+                self.ledger.extend_service(seen.lease_end);
+            }
             self.ledger.count_down(lease_end, seen.now, Certainty::Presumed);
         } else if !elapsed.is_behind {
             self.ledger.extend_service(seen.now);

@@ -131,6 +131,17 @@ fn a_stall_is_judged_by_the_lease_before_it_and_not_by_the_one_that_it_has_cause
 }
 
 #[test]
+fn an_owner_that_has_hung_does_not_know_when_its_lease_expired() {
+    let mut owner = Member::new(A);
+    owner.bench.pass_ms(1_500);
+    let moved_by_late_acknowledgment = Instant::from_nanos(owner.bench.now - 100 * MILLISECOND);
+    let seen = Observation { lease_end: moved_by_late_acknowledgment, ..observation(&owner.bench) };
+    owner.watch.observe(&seen, |_, _| owner.local.clone());
+    assert_eq!(owner.observe_after(0), Service::Serving);
+    assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(100), at_most: Some(ms(1_500)) }]);
+}
+
+#[test]
 fn a_killed_owner_serves_only_for_the_lease_that_it_has_applied() {
     let mut bench = Bench::new(B);
     let short = observation(&bench).lease();
