@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    LeaseLimit, LogAccess, NetworkCommand, NetworkEvent, NetworkTieBreaker, Partner, Records, Situation, Stance, hold,
+    Beacon, LeaseLimit, LogAccess, NetworkCommand, NetworkEvent, NetworkTieBreaker, Partner, Records, Situation,
+    Stance, hold,
 };
 use crate::{
     ids::{Nanos, VoterId},
@@ -61,7 +62,11 @@ impl Caretaker {
         if !std::mem::replace(&mut self.has_stepped, true) {
             self.machine.lease.inherit(&at, &self.inherited);
         }
-        let decision = self.machine.step(&at);
+        let mut decision = self.machine.step(&at);
+        // Once the lease has ended, only the next agent speaks for this node. A weaker stance from here would cancel
+        // that agent's claim, and both nodes could take over.
+        let is_weak = |beacon: &Beacon| beacon.stance.is_some_and(|stance| stance < Stance::Serving);
+        decision.commands.retain(|command| !matches!(command, NetworkCommand::Beacon(beacon) if is_weak(beacon)));
         (decision.limit, decision.commands)
     }
 }

@@ -149,6 +149,21 @@ fn a_lone_node_keeps_its_lease_through_the_restart_helper() {
 }
 
 #[test]
+fn a_restart_helper_without_a_lease_does_not_contradict_the_next_agent() {
+    let mut node = usual();
+    let limit = (66..2_000).map(|ms| step(&mut node, &alone(LOST_MS + ms)).limit).last().unwrap();
+    let peer = PeerView { lease_basis: LOST_MS * MILLISECOND, last_seen: LOST_MS * MILLISECOND, ..PeerView::default() };
+    let mut caretaker = Caretaker::new(VoterId(1), LEASE, limit, node.records);
+    for ms in (30_000..33_000).step_by(10) {
+        let beacon = Beacon { stance: Some(Stance::Idle), is_reply: false, merit: None };
+        caretaker.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
+        let (limit, commands) = caretaker.step(at_ms(ms), ms * MILLISECOND, &peer);
+        assert!(limit.until(peer.lease_basis, false) < ms * MILLISECOND);
+        assert!(!commands.iter().any(|command| matches!(command, NetworkCommand::Beacon(_))), "{commands:?}");
+    }
+}
+
+#[test]
 fn an_extension_ends_when_the_node_could_not_object() {
     for (pause_ms, holds_lease) in [(290, true), (310, false)] {
         let mut node = usual();
