@@ -103,8 +103,10 @@ impl Election {
         if is_voting(ctx) && ctx.now < vacant_since.max(self.last_campaign.began) + VOTE_WAIT_MAX {
             self.voting_at = Some(ctx.now);
         }
-        // After the last vote, the winner needs a moment to become known.
-        let settled_at = self.voting_at.map_or(0, |at| at + DENIAL_INTERVALS * rank_delay(ctx));
+        // After the last vote, the winner needs a moment to become known. A split vote ends at the same time for all
+        // candidates, so they take turns again.
+        let steps = DENIAL_INTERVALS + if self.attempts == 0 { 0 } else { rotating_rank(ctx, self.newest_term) };
+        let settled_at = self.voting_at.map_or(0, |at| at + steps * rank_delay(ctx));
         if out.wait_until(turn.max(not_before).max(settled_at)) {
             self.campaign(ctx, out);
         }
@@ -220,8 +222,10 @@ pub(super) fn is_voting(ctx: &Context<'_>) -> bool {
 /// Returns the time between the turns of two ranks. A candidate's requests must arrive before the next one has
 /// finished its pre-vote.
 fn rank_delay(ctx: &Context<'_>) -> Nanos {
-    let round_trip = ctx.state.lease_reason.filter(|delay| delay.kind == DelayKind::RoundTrip);
-    STEP_MIN.max(ctx.interval_ns()).max(round_trip.map_or(0, |delay| delay.length.min(ctx.hold_ns() / 2)))
+    // The lease has no record of a round trip that has grown after it.
+    let recorded = ctx.state.lease_reason.filter(|delay| delay.kind == DelayKind::RoundTrip);
+    let round_trip = recorded.map_or(0, |delay| delay.length).max(ctx.view.delays.measured.round_trip);
+    STEP_MIN.max(ctx.interval_ns()).max(round_trip.min(ctx.hold_ns() / 2))
 }
 
 /// Returns the backoff after a campaign.

@@ -252,3 +252,24 @@ fn a_candidate_waits_after_voting_for_a_rival() {
     bench.view.raft.term = next + 1;
     assert!(!bench.settle().contains(&Command::Elect), "the rival gets the time to win");
 }
+
+#[test]
+fn candidates_take_turns_after_a_split_vote_on_slow_disks_and_links() {
+    let round_trip = 2 * Bench::new(A).core.settings().timing.interval_ns;
+    let retries = [A, ARBITER].map(|me| {
+        let mut bench = Bench::new(me);
+        bench.view.delays.measured.round_trip = round_trip;
+        bench.view.raft.leader = None;
+        bench.view.peers.values_mut().for_each(|peer| peer.leader = None);
+        bench.settle();
+        while !bench.pass_ms(1).contains(&Command::Elect) {}
+        bench.view.progress.is_writing = true;
+        for _ in 0..500 {
+            assert!(!bench.settle().contains(&Command::Elect));
+            bench.pass_ms(1);
+        }
+        bench.view.progress.is_writing = false;
+        campaign_times(&mut bench, 500)[0] * MILLISECOND
+    });
+    assert!(retries[0].abs_diff(retries[1]) >= round_trip, "{retries:?}");
+}
