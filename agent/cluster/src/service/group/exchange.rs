@@ -262,9 +262,24 @@ fn has_outlived_sender(seen: &Observation<'_>, sender: VoterId, report: &Service
 fn complete(owners: Outage, own: Option<Outage>) -> Outage {
     let Some(own) = own else { return owners };
     let has_missed_service = owners.is_within_epoch() || owners.previous_epoch > own.previous_epoch;
+    let is_other_outage = own.downtime.at_most().is_some_and(|at_most| at_most < owners.downtime.at_least());
     // An owner that knows the beginning has doubts only about its own service, which nobody knows better.
-    if has_missed_service || owners.downtime.at_most().is_some() {
+    if has_missed_service || is_other_outage || owners.downtime.at_most().is_some() {
         return owners;
     }
     Outage { downtime: owners.downtime.completed_by(own.downtime), ..owners }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_figure_that_contradicts_the_owners_does_not_replace_it() {
+        let outage = |previous_epoch, downtime| Outage { previous_epoch, epoch: 8, downtime, cause: None };
+        let owners = outage(None, Downtime::Unknown { at_least: Duration::from_millis(290), at_most: None });
+        let [short, long] = [18, 300].map(|millis| Downtime::Measured(Duration::from_millis(millis)));
+        assert_eq!(complete(owners.clone(), Some(outage(Some(7), short))), owners);
+        assert_eq!(complete(owners, Some(outage(Some(7), long))).downtime, long);
+    }
 }
