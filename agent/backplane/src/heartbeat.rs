@@ -5,7 +5,9 @@
 //! allocates nor takes locks.
 
 mod clock_gain;
+mod contents;
 mod expiry;
+mod sleep;
 mod socket;
 mod state;
 
@@ -20,21 +22,21 @@ use std::{
     thread::JoinHandle,
 };
 
-use rustix::{
-    event::{EventfdFlags, eventfd},
-    time::Timespec,
-};
+use rustix::event::{EventfdFlags, eventfd};
 use thiserror::Error;
 
-use self::clock_gain::MinLeadWindow;
 pub use self::state::HeartbeatState;
+use self::{
+    clock_gain::MinLeadWindow,
+    contents::{fingerprint, pair_flags},
+};
 use baton_ebpf::wire;
 use baton_host::{clock, realtime, workers};
-use baton_kernel::{HeartbeatFields, PeerView, Tables};
+use baton_kernel::{HeartbeatFields, Tables};
 use baton_protocol::{
     adaptation::{Contact, Meter},
-    pair::{LeaseLimit, acknowledgment_due},
-    schedule::{Schedule, Tick, Turn, is_link_up},
+    pair::acknowledgment_due,
+    schedule::{Schedule, Tick, Turn, is_link_up, reported_lease_end, rest_time},
 };
 use baton_types::{
     ids::{Incarnation, Index, MILLISECOND, Nanos, VoterId},
@@ -140,6 +142,7 @@ impl HeartbeatSender {
 impl Drop for HeartbeatSender {
     fn drop(&mut self) {
         self.shared.stop.store(true, Relaxed);
+        self.shared.rouse();
         if let Some(thread) = self.thread.take() {
             // An error means that the thread panicked, which has already been reported.
             drop(thread.join());
@@ -201,8 +204,11 @@ impl HeartbeatLoop {
     fn run(&mut self) {
         let mut due = clock::now();
         let mut smallest = MinLeadWindow::new(0, due, clock::raw());
+        let mut rested = 0;
         while !self.shared.stop.load(Relaxed) {
+            self.shared.alarm.begin_tick();
             let interval = self.shared.interval(self.config.interval);
+            self.tables.set_peer_rest(rest_time(interval));
             // With the reads in this order, a preemption between them overestimates the gain, which
             // only delays a promise.
             let (now, raw) = (clock::now(), clock::raw());
@@ -213,7 +219,8 @@ impl HeartbeatLoop {
                 self.shared.late.fetch_add(1, Relaxed);
                 self.shared.stall_ended.store(now, Relaxed);
                 self.shared.stall_ns.store(stall + interval, Relaxed);
-                self.shared.stalled.fetch_add(stall, Release);
+                // The stall may have begun at any time during a rest.
+                self.shared.stalled.fetch_add(stall + rested, Release);
             }
             let hold = self.shared.longest_hold.load(Relaxed);
             if hold > smallest.window {
@@ -229,39 +236,49 @@ impl HeartbeatLoop {
             {
                 self.config.sockets = sockets;
             }
-            self.measure_delays(now);
+            self.measure_delays(now, rested);
             if !self.shared.paused.load(Acquire) {
                 self.renew_alone(now);
                 self.send_heartbeats(now, interval, stall > 0);
             }
             self.tables.renew_in_nftables();
-            self.detect_changes(now, interval, stall);
+            let pause = self.detect_changes(now, interval, if stall > 0 { stall + rested } else { 0 });
             // Missed ticks are skipped. The next tick is one interval after the last due time, or
             // after now.
-            due = if now.saturating_sub(due) > interval { now + interval } else { due + interval };
-            if workers::wait(None, |_| sleep_until(due)).is_err() {
-                self.shared.unsent.fetch_add(1, Relaxed);
-                std::thread::sleep(std::time::Duration::from_nanos(interval));
-            }
+            let this_tick = if now.saturating_sub(due) > interval { now } else { due };
+            due = self.sleep(this_tick + pause, pause > interval);
+            rested = due.saturating_sub(this_tick + interval);
         }
     }
 
-    fn measure_delays(&mut self, now: Nanos) {
+    /// Returns when the next tick is due, which is earlier than planned if the core has ended a rest.
+    fn sleep(&self, due: Nanos, is_rest: bool) -> Nanos {
+        let slept =
+            workers::wait(None, |_| if is_rest { self.shared.alarm.rest_until(due) } else { sleep::sleep_until(due) });
+        if slept.is_err() {
+            self.shared.unsent.fetch_add(1, Relaxed);
+            std::thread::sleep(std::time::Duration::from_nanos(self.config.interval));
+        }
+        due.min(clock::now())
+    }
+
+    fn measure_delays(&mut self, now: Nanos, rested: Nanos) {
         let Some(meter) = &mut self.meter else { return };
         let mut contacts = [Contact::default(); VoterId::MAX as usize];
         let mut count = 0;
         for (contact, sockets) in contacts.iter_mut().zip(self.config.sockets.chunk_by(|a, b| a.peer == b.peer)) {
-            let row = self.tables.peer(sockets[0].peer);
+            let row = self.tables.peer_view(sockets[0].peer);
             *contact = Contact {
                 id: Some(sockets[0].peer),
                 acknowledged: self.tables.lease_basis(sockets[0].peer),
-                last_seen: row.last_seen.load(),
-                incarnation: row.incarnation.load(),
-                knows_leader: row.leader.load() != 0,
+                last_seen: row.last_seen,
+                incarnation: row.incarnation,
+                knows_leader: row.leader.is_some(),
             };
             count += 1;
         }
         let before = meter.result();
+        meter.excuse_rest(rested);
         meter.observe(now, &contacts[..count]);
         if meter.result() != before {
             self.shared.set_measurement(meter.result());
@@ -289,7 +306,8 @@ impl HeartbeatLoop {
     }
 
     fn send_heartbeats(&mut self, now: Nanos, interval: Nanos, has_stalled: bool) {
-        let holds_lease = self.tables.lease_end() > now;
+        let rest = self.shared.rest.load(Relaxed);
+        let holds_lease = reported_lease_end(self.tables.lease_end(), rest) > now;
         let leader = self.shared.leader.load(Relaxed) as u8;
         let fields = HeartbeatFields {
             incarnation: Some(self.config.incarnation),
@@ -299,6 +317,7 @@ impl HeartbeatLoop {
                 | self.shared.lease_limit().map_or(0, pair_flags),
             leader: (leader != 0).then_some(VoterId(leader)),
             unreachable: self.shared.unreachable.load(Relaxed) as u8,
+            may_rest: rest > 0,
             token: self.shared.progress.load(Relaxed),
             digest: self.shared.digest.load(Relaxed),
             term: self.shared.term.load(Relaxed),
@@ -336,8 +355,8 @@ impl HeartbeatLoop {
     }
 
     /// Wakes the core if a peer's heartbeats or the local lease have changed, or if an expiry is
-    /// imminent. In the last case, the core sets a timer for the exact instant.
-    fn detect_changes(&mut self, now: Nanos, interval: Nanos, stall: Nanos) {
+    /// imminent. In the last case, the core sets a timer for the exact instant. Returns the time until the next tick.
+    fn detect_changes(&mut self, now: Nanos, interval: Nanos, stall: Nanos) -> Nanos {
         // The core postpones its timeouts during a stall, and recomputes them afterwards.
         let mut changed = stall > 0;
         let hold = self.shared.hold.load(Relaxed);
@@ -348,6 +367,7 @@ impl HeartbeatLoop {
         for sockets in self.config.sockets.chunk_by(|a, b| a.peer == b.peer) {
             let peer = &sockets[0].peer;
             let view = self.tables.peer_view(*peer);
+            let peer_interval = if view.may_rest { rest_time(interval) } else { interval };
             let mut links = 0;
             let mut unacknowledged = 0;
             for (socket, arrival) in sockets.iter().zip(&mut arrivals) {
@@ -362,7 +382,7 @@ impl HeartbeatLoop {
                 // stalls.
                 let silence = now.saturating_sub(at).saturating_sub(stalled - arrival.stalled);
                 let peer_silence = silence.saturating_sub(view.last_seen.saturating_sub(at));
-                links |= u32::from(at != 0 && is_link_up(silence, peer_silence, interval, hold)) << socket.link;
+                links |= u32::from(at != 0 && is_link_up(silence, peer_silence, peer_interval, hold)) << socket.link;
             }
             if let Some(value) = self.shared.links.get(usize::from(peer.0)) {
                 value.store(links, Relaxed);
@@ -376,15 +396,19 @@ impl HeartbeatLoop {
                 changed = true;
             }
         }
+        let rest = self.shared.rest.load(Relaxed);
         let due = self.shared.lease_limit().map(|limit| {
             let (partner, lease) = (limit.partner, self.tables.control().lease_ns.load());
-            acknowledgment_due(lease, self.tables.lease_basis(partner), self.tables.peer(partner).last_seen.load())
+            acknowledgment_due(
+                lease,
+                self.tables.lease_basis(partner),
+                self.tables.peer(partner).last_seen.load(),
+                rest,
+            )
         });
         let due = due.filter(|due| *due < now + interval);
         changed |= std::mem::replace(&mut self.acknowledgment_due, due) != due;
-        let lease_end = self.tables.lease_end();
-        let steady = !expiry::is_imminent(now, interval, [last_answer.saturating_add(hold), lease_end].into_iter());
-        changed |= self.shared.steady.swap(steady, Release) && !steady;
+        let lease_end = reported_lease_end(self.tables.lease_end(), rest);
         let holds = lease_end > now;
         if holds != self.held_lease {
             if !holds {
@@ -393,36 +417,19 @@ impl HeartbeatLoop {
             self.held_lease = holds;
             changed = true;
         }
+        if changed || due.is_some() || rest == 0 {
+            self.schedule.disturb(now, interval);
+        }
+        let hold_end = last_answer.saturating_add(hold);
+        let pause = self.schedule.pause(now, interval, hold_end);
+        self.shared.planned_rest.store(pause - interval, Relaxed);
+        // The core needs a timer for the lease only while a gate is open.
+        let ends = [hold_end, if rest > 0 { Nanos::MAX } else { lease_end }];
+        let steady = !expiry::is_imminent(now + pause, interval, ends.into_iter());
+        changed |= self.shared.steady.swap(steady, Release) && !steady;
         if changed {
             self.wake_core();
         }
+        pause
     }
-}
-
-fn pair_flags(limit: LeaseLimit) -> u16 {
-    let alone = if limit.is_alone { wire::FLAG_ALONE } else { 0 };
-    wire::FLAG_LIMITED | alone | limit.declaration.encode() << wire::DECLARATION_SHIFT
-}
-
-/// Hashes the fields of a peer's heartbeat whose change must wake the core immediately.
-fn fingerprint(peer: &PeerView) -> u64 {
-    let leader = peer.leader.map_or(0, |l| u64::from(l.0));
-    let parts = [
-        peer.incarnation,
-        u64::from(peer.holds_lease),
-        u64::from(peer.is_alone),
-        u64::from(peer.declaration),
-        leader,
-        peer.term,
-        peer.log_index,
-        u64::from(peer.digest),
-    ];
-    parts
-        .iter()
-        .fold(0xcbf2_9ce4_8422_2325, |value, part| (value ^ part).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23))
-}
-
-fn sleep_until(due: Nanos) -> rustix::io::Result<()> {
-    let value = Timespec { tv_sec: (due / 1_000_000_000) as i64, tv_nsec: (due % 1_000_000_000) as _ };
-    rustix::io::retry_on_intr(|| rustix::thread::clock_nanosleep_absolute(rustix::time::ClockId::Boottime, &value))
 }

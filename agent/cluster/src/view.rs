@@ -28,6 +28,8 @@ pub struct View {
     pub peers: BTreeMap<VoterId, PeerView>,
     /// When this machine's lease expires, or 0 if it never had one.
     pub lease_end: Nanos,
+    /// The [rest](crate::schedule) that this member has declared, which `lease_end` includes.
+    pub rest: Nanos,
     /// This machine's own stalls, which extend all timeouts (rule 2).
     pub stalls: Stalls,
     pub delays: crate::adaptation::Delays,
@@ -105,6 +107,8 @@ pub struct PeerView {
     pub floor: Index,
     /// When a valid heartbeat of the peer last arrived on any link, or 0 for never.
     pub last_seen: Nanos,
+    /// How much of the peer's [rest](crate::schedule) `last_seen` includes. `last_acknowledged` includes it too.
+    pub rested: Nanos,
     pub last_seen_on_link: [Nanos; LINKS_MAX],
     /// When the peer last closed a connection of the channel, or 0 for never.
     pub hung_up_at: Nanos,
@@ -135,6 +139,11 @@ pub struct PeerView {
 }
 
 impl PeerView {
+    /// Returns when the newest heartbeat has really arrived.
+    pub const fn arrived_at(&self) -> Nanos {
+        self.last_seen - self.rested
+    }
+
     /// Returns the declaration, corrected for a lease that has expired since the peer's core last ran.
     pub(crate) fn current_declaration(&self) -> Option<Declaration> {
         let mut declaration = self.declaration?;

@@ -14,6 +14,7 @@ use baton_config::Config;
 use baton_host::clock;
 use baton_host::realtime;
 use baton_kernel::{LinkView, inspect::Inspector};
+use baton_protocol::schedule::ROUND_INTERVALS;
 use baton_telemetry::histogram::Log2Histogram;
 use baton_types::ids::{MILLISECOND, Nanos, VoterId};
 
@@ -76,8 +77,10 @@ pub(super) fn measure(config: &Config, time: Duration) -> Option<Vec<Measurement
         // One link is enough.
         let round_trip = before.iter().zip(&read_links(peer)).filter_map(|(b, a)| round_trip(b, a)).min().unwrap_or(0);
         let source = Source::Voter(config.shared.name_of(peer.0).to_string());
-        measured
-            .push(Measurement { round_trip, ..summarize(source, lateness(times, config.shared.timing.interval_ns)) });
+        let may_rest = inspector.as_ref().is_some_and(|inspector| inspector.peer(peer.0).may_rest);
+        // A member may skip one of its peers at every other tick.
+        let gap = config.shared.timing.interval_ns * if may_rest { ROUND_INTERVALS } else { 2 };
+        measured.push(Measurement { round_trip, ..summarize(source, lateness(times, gap)) });
     }
     Some(measured)
 }
@@ -120,9 +123,9 @@ fn round_trip(before: &LinkView, after: &LinkView) -> Option<Nanos> {
     Log2Histogram::from_buckets(std::array::from_fn(|i| after.rtt[i].saturating_sub(before.rtt[i]))).quantile(0.99)
 }
 
-/// Returns how late each heartbeat has arrived. A member may skip one of its peers at every other tick.
-fn lateness(arrivals: &[Nanos], interval: Nanos) -> Vec<Nanos> {
-    arrivals.windows(2).map(|pair| pair[1].saturating_sub(pair[0] + 2 * interval)).collect()
+/// Returns how late each heartbeat has arrived, if they can be `gap` apart.
+fn lateness(arrivals: &[Nanos], gap: Nanos) -> Vec<Nanos> {
+    arrivals.windows(2).map(|pair| pair[1].saturating_sub(pair[0] + gap)).collect()
 }
 
 #[cfg(test)]
@@ -141,7 +144,7 @@ mod tests {
 
     #[test]
     fn a_skipped_tick_is_not_a_stall() {
-        assert_eq!(lateness(&[100, 110, 130, 175], 10), [0, 0, 25]);
+        assert_eq!(lateness(&[100, 110, 130, 175], 20), [0, 0, 25]);
     }
 
     #[test]

@@ -53,8 +53,10 @@ impl Protocol {
     pub const EARLY_COPIES: Self = Self(17);
     /// Lets heartbeats use the paths in turn.
     pub const ALTERNATION: Self = Self(18);
+    /// Lets a member that serves nothing rest between its heartbeats.
+    pub const RESTING: Self = Self(19);
     /// The version of this build.
-    pub const CURRENT: Self = Self::ALTERNATION;
+    pub const CURRENT: Self = Self::RESTING;
 }
 
 /// The fields that represent the version in a report.

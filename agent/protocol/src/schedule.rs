@@ -1,16 +1,32 @@
-//! On which paths a member sends its heartbeats. A *path* is one link to one peer.
+//! When a member sends its heartbeats, and on which paths. A *path* is one link to one peer.
 //!
 //! One acknowledgment by a majority renews the lease, so a member uses its paths in turn while all of them work.
 //! After a missing acknowledgment, it uses every path at every tick.
+//!
+//! A member that serves nothing needs no lease, so it may *rest*: while nothing changes, it skips three of four ticks.
+//! Its heartbeats declare that, and every timeout that concerns it is longer by the [time that it skips](rest_time).
 
 use std::ops::Range;
 
 use crate::ids::{MILLISECOND, Nanos};
+pub use crate::timing::after_rest;
 
 /// Each path has a heartbeat within this many intervals.
 pub const ROUND_INTERVALS: u64 = 4;
 /// How long all paths are used after a missing acknowledgment.
 const ALERT_TIME: Nanos = 1_000 * MILLISECOND;
+/// A member rests only after this many intervals without a change.
+const CALM_INTERVALS: u64 = 20;
+
+/// Returns for how much longer than an interval a resting member is silent.
+pub const fn rest_time(interval: Nanos) -> Nanos {
+    (ROUND_INTERVALS - 1) * interval
+}
+
+/// Returns the end of the lease that a member reports. With a `rest`, it has no open gate, so nothing relies on it.
+pub const fn reported_lease_end(lease_end: Nanos, rest: Nanos) -> Nanos {
+    if lease_end == 0 { 0 } else { lease_end + rest }
+}
 
 /// A heartbeat on one path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +57,15 @@ pub struct Schedule {
     /// The number of heartbeats on all paths so far.
     sent: u64,
     alert_until: Nanos,
+    /// This member rests from then on.
+    calm_from: Nanos,
 }
 
 impl Schedule {
     /// Continues after the heartbeats with the number `sequence`.
     pub const fn new(peers: usize, links: usize, sequence: u64) -> Self {
         let paths = (peers * links) as u64;
-        Self { peers: peers as u64, paths, sent: sequence * paths, alert_until: 0 }
+        Self { peers: peers as u64, paths, sent: sequence * paths, alert_until: 0, calm_from: Nanos::MAX }
     }
 
     /// Returns the highest sequence number that any path has had.
@@ -63,13 +81,31 @@ impl Schedule {
         // A path must not time out if one heartbeat is lost, and is repeated at the next tick.
         let has_time = tick.hold > (ROUND_INTERVALS + 1) * tick.interval;
         let first = self.sent;
-        if tick.may_alternate && has_time && !tick.has_news && tick.now >= self.alert_until {
-            self.sent += self.peers.div_ceil(2).max(self.paths.div_ceil(ROUND_INTERVALS));
-        } else {
+        let alternates = tick.may_alternate && has_time && !tick.has_news && tick.now >= self.alert_until;
+        if !alternates {
+            self.disturb(tick.now, tick.interval);
             // The round is completed first, so that the restart helper can continue with one number.
             self.sent = (self.sequence() + 1) * self.paths;
+        } else if tick.now >= self.calm_from {
+            self.sent += self.peers.max(self.paths.div_ceil(2));
+        } else {
+            self.sent += self.peers.div_ceil(2).max(self.paths.div_ceil(ROUND_INTERVALS));
         }
         self.turns(first..self.sent)
+    }
+
+    /// Postpones the rest. This must be called at each tick at which the member may not rest, or sees a change.
+    pub const fn disturb(&mut self, now: Nanos, interval: Nanos) {
+        self.calm_from = now + CALM_INTERVALS * interval;
+    }
+
+    /// Returns the time until the next tick. That tick can be half an interval late, and must precede `expiry`, the
+    /// first end of a hold.
+    pub fn pause(&self, now: Nanos, interval: Nanos, expiry: Nanos) -> Nanos {
+        if now < self.calm_from {
+            return interval;
+        }
+        (expiry.saturating_sub(now + interval / 2 + 1) / interval).clamp(1, ROUND_INTERVALS) * interval
     }
 
     /// Consecutive heartbeats go to different peers.
@@ -83,7 +119,8 @@ impl Schedule {
     }
 }
 
-/// Returns whether a link works, given for how long it and all links to its peer have been silent.
+/// Returns whether a link works, given for how long it and all links to its peer have been silent. For a peer that
+/// may rest, `interval` is its [`rest_time`].
 pub const fn is_link_up(silence: Nanos, peer_silence: Nanos, interval: Nanos, hold: Nanos) -> bool {
     // When a peer pauses, its links have been waiting for their turn for different times.
     silence <= hold || peer_silence <= hold && silence <= peer_silence + ROUND_INTERVALS * interval
@@ -139,6 +176,28 @@ mod tests {
             assert_eq!(Schedule::new(2, 2, 0).next(tick, &|_| true).count(), 4, "{tick:?}");
         }
         assert_eq!(Schedule::new(0, 0, 0).next(usual, &|_| true).count(), 0);
+    }
+
+    #[test]
+    fn a_member_rests_when_it_is_calm_but_reaches_every_peer_and_wakes_before_a_hold_ends() {
+        let mut schedule = Schedule::new(2, 2, 0);
+        schedule.disturb(INTERVAL, INTERVAL);
+        let mut run = |tick: Tick, is_acknowledged: bool| {
+            let peers: Vec<_> = schedule.next(tick, &|_| is_acknowledged).map(|turn| turn.peer).collect();
+            let pauses = [HOLD, 45 * MILLISECOND, 0].map(|left| schedule.pause(tick.now, INTERVAL, tick.now + left));
+            (peers.len(), pauses.map(|pause| pause / INTERVAL))
+        };
+        assert_eq!([run(tick(1), true), run(tick(20), true)], [(1, [1, 1, 1]); 2]);
+        assert_eq!([run(tick(21), true), run(tick(25), true)], [(2, [4, 3, 1]); 2]);
+        assert_eq!([run(Tick { has_news: true, ..tick(30) }, true).1, run(tick(49), true).1], [[1, 1, 1]; 2]);
+        assert_eq!(run(tick(50), true).1, [4, 3, 1]);
+        assert_eq!([run(tick(90), false).1, run(tick(189), true).1], [[1, 1, 1]; 2]);
+    }
+
+    #[test]
+    fn a_rest_makes_a_time_later_but_never_earlier_nor_future() {
+        assert_eq!([90, 110, 150].map(|now| after_rest(100, 30, now)), [100, 110, 130]);
+        assert_eq!((after_rest(0, 30, 150), reported_lease_end(0, 30), reported_lease_end(100, 30)), (0, 0, 130));
     }
 
     #[test]

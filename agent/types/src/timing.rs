@@ -72,6 +72,11 @@ impl Timing {
     }
 }
 
+/// Returns until when a heartbeat counts that has arrived `at`, if its sender may `rest` after it. 0 means never.
+pub fn after_rest(at: Nanos, rest: Nanos, now: Nanos) -> Nanos {
+    if at == 0 { 0 } else { at.max(now.min(at + rest)) }
+}
+
 /// Returns the size of a majority of `voters`.
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1

@@ -63,6 +63,10 @@ pub struct Process {
     pub last_contents: Option<crate::kernel::Heartbeat>,
     /// When the next heartbeat is due, on the local clock.
     pub heartbeat_due: Nanos,
+    /// The same in true time.
+    pub heartbeat_at: Instant,
+    /// For how much longer than an interval the heartbeat thread sleeps.
+    pub rested: Nanos,
     /// What the heartbeat thread saw when it last ran.
     pub summary: PeerSummary,
     /// Whether no hold or lease can expire before the heartbeat thread runs again.
@@ -124,6 +128,8 @@ impl Process {
             schedule: None,
             last_contents: None,
             heartbeat_due,
+            heartbeat_at: 0,
+            rested: 0,
             summary: PeerSummary::default(),
             steady: false,
             meter: None,

@@ -74,6 +74,8 @@ pub struct Statistics {
     pub named_risks: u64,
     /// Failovers within their bound, while disks or links were slow.
     pub slow_failovers: u64,
+    /// The ticks after which a heartbeat thread has rested.
+    pub rests: u64,
     /// Reloads that changed the groups of a running agent.
     pub reloads: u64,
     /// The time from the end of the faults until every group was stably served and every machine

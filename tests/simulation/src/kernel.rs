@@ -12,7 +12,7 @@ use baton_cluster::{
     command::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Index, Nanos, VoterId},
     pair::{Declaration, LeaseLimit, acknowledgment_due},
-    schedule::Turn,
+    schedule::{Turn, after_rest, reported_lease_end},
     view::PeerView,
 };
 use baton_ebpf::{
@@ -34,6 +34,8 @@ pub struct Heartbeat {
     /// The newest entry whose effect is in the sender's gate.
     pub gate_index: Index,
     pub holds_lease: bool,
+    /// For how much longer than an interval the sender may be silent.
+    pub rest: Nanos,
     /// The sender's progress counter.
     pub token: u64,
     /// The leader that the sender knows, or 0.
@@ -97,11 +99,24 @@ struct Peer {
     stamp: Nanos,
 }
 
+impl Peer {
+    fn after_rest(&self, at: Nanos, now: Nanos) -> Nanos {
+        after_rest(at, self.newest.map_or(0, |heartbeat| heartbeat.rest), now)
+    }
+}
+
+impl PeerSummary {
+    pub fn misses_partner(&self) -> bool {
+        self.partner.is_some_and(|(_, due)| due.is_some())
+    }
+}
+
 /// The control map, which the agent shares with the heartbeat thread.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Control {
     pub limit: Option<LeaseLimit>,
     pub may_alternate: bool,
+    pub rest: Nanos,
     pub incarnation: Incarnation,
     pub gate_index: Index,
     /// The progress counter.
@@ -247,7 +262,7 @@ impl Kernel {
     pub fn renew_alone(&mut self, limit: Option<LeaseLimit>, now: Nanos) -> bool {
         let before = self.control.lease_end;
         let limit = limit.map_or(Nanos::MAX, |limit| {
-            self.view().get(&limit.partner).map_or(0, |peer| limit.until(peer.lease_basis, peer.is_alone))
+            self.view(now).get(&limit.partner).map_or(0, |peer| limit.until(peer.lease_basis, peer.is_alone))
         });
         if self.electorate.voters == self.me.bit() {
             self.control.lease_end = before.max(limit.min(now + self.electorate.lease_ns));
@@ -283,7 +298,8 @@ impl Kernel {
             sequence: sequence_number(control.incarnation, number),
             stamp: now,
             gate_index: if late { control.applied } else { control.gate_index },
-            holds_lease: now < control.lease_end,
+            holds_lease: now < self.reported_lease_end(),
+            rest: control.rest,
             token: control.token,
             limit: control.limit,
             leader: control.leader,
@@ -296,15 +312,16 @@ impl Kernel {
     /// A peer is unreachable if it has sent no heartbeat for a hold, not counting this machine's
     /// last stall.
     pub fn summary(&self, now: Nanos, hold_ns: Nanos, interval_ns: Nanos) -> PeerSummary {
-        let mut summary = PeerSummary { holds_lease: now < self.control.lease_end, ..PeerSummary::default() };
+        let mut summary = PeerSummary { holds_lease: now < self.reported_lease_end(), ..PeerSummary::default() };
         summary.partner = self.control.limit.and_then(|limit| self.peers.get(&limit.partner)).map(|row| {
-            let due = acknowledgment_due(self.electorate.lease_ns, row.stamp, row.seen);
+            let due = acknowledgment_due(self.electorate.lease_ns, row.stamp, row.seen, self.control.rest);
             let declaration = row.newest.and_then(|heartbeat| heartbeat.limit).map(|limit| limit.declaration);
             (declaration, (due < now + interval_ns).then_some(due))
         });
         for (peer, row) in &self.peers {
             if let Some(heartbeat) = row.newest {
-                let reachable = now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns;
+                let reachable =
+                    now.saturating_sub(row.seen.max(self.control.stalls.last_end)) <= hold_ns + heartbeat.rest;
                 summary.peers[usize::from(peer.0) - 1] = (
                     reachable,
                     heartbeat.incarnation,
@@ -319,10 +336,14 @@ impl Kernel {
         summary
     }
 
-    /// Returns the first instant at which a hold or the lease would expire without more heartbeats.
-    pub fn next_expiry(&self, hold_ns: Nanos) -> Nanos {
-        let holds = self.peers.values().map(|row| row.acknowledged.min(row.seen) + hold_ns);
-        holds.fold(self.control.lease_end, Nanos::min)
+    /// Returns the first instant at which a hold would expire without more heartbeats.
+    pub fn first_hold_end(&self, now: Nanos, hold_ns: Nanos) -> Nanos {
+        let answers = self.peers.values().map(|row| row.after_rest(row.acknowledged.min(row.seen), now));
+        answers.min().map_or(Nanos::MAX, |at| at + hold_ns)
+    }
+
+    pub const fn reported_lease_end(&self) -> Nanos {
+        reported_lease_end(self.control.lease_end, self.control.rest)
     }
 
     pub const fn lease_ns(&self) -> Nanos {
@@ -350,7 +371,7 @@ impl Kernel {
     }
 
     /// Returns the core's view of the peers.
-    pub fn view(&self) -> BTreeMap<VoterId, PeerView> {
+    pub fn view(&self, now: Nanos) -> BTreeMap<VoterId, PeerView> {
         self.peers
             .iter()
             .map(|(&voter, row)| {
@@ -368,9 +389,10 @@ impl Kernel {
                     ..PeerView::default()
                 });
                 let row_view = PeerView {
-                    last_acknowledged: row.acknowledged,
+                    last_acknowledged: row.after_rest(row.acknowledged, now),
                     floor: row.floor,
-                    last_seen: row.seen,
+                    last_seen: row.after_rest(row.seen, now),
+                    rested: row.after_rest(row.seen, now) - row.seen,
                     last_seen_on_link: [row.seen; baton_cluster::view::LINKS_MAX],
                     lease_basis: row.stamp,
                     progress_changed_at: row.progress_changed_at,

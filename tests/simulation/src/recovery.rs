@@ -186,7 +186,7 @@ impl World {
             if let Some(peer) = infinite {
                 return Some(format!("the floor of {} for {peer} is infinite", machine.id));
             }
-            if machine.local(self.now) >= kernel.control.lease_end {
+            if machine.local(self.now) >= kernel.reported_lease_end() {
                 return Some(format!("{} holds no lease", machine.id));
             }
         }

@@ -115,7 +115,7 @@ impl World {
         let mut commands = Vec::new();
         if let Some((caretaker, limit)) = &mut restart_helper.caretaker {
             let hardware = time::Instant::from_nanos(now.saturating_add_signed(-machine.clock.lead(self.now)));
-            (*limit, commands) = caretaker.step(hardware, now, &kernel.view()[&limit.partner]);
+            (*limit, commands) = caretaker.step(hardware, now, &kernel.view(now)[&limit.partner]);
         }
         let limit = restart_helper.caretaker.as_ref().map(|(_, limit)| *limit);
         kernel.renew_alone(limit, now);
@@ -129,6 +129,7 @@ impl World {
             stamp: now,
             gate_index: if claims_newest { newest } else { kernel.control.gate_index },
             holds_lease: now < kernel.control.lease_end,
+            rest: 0,
             token: restart_helper.token,
             leader: 0,
             term: restart_helper.term,

@@ -120,6 +120,7 @@ impl Summary {
         sum.logs_set_aside += one.logs_set_aside;
         sum.named_risks += one.named_risks;
         sum.slow_failovers += one.slow_failovers;
+        sum.rests += one.rests;
         sum.recovery_ns = sum.recovery_ns.max(one.recovery_ns);
         sum.settled_ns = sum.settled_ns.max(one.settled_ns);
     }

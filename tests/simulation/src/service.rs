@@ -136,7 +136,7 @@ impl World {
             now: time::Instant::from_nanos(machine.local(self.now)),
             core: node.core(),
             view: node.view(),
-            lease_end: time::Instant::from_nanos(if ignores_lease { u64::MAX } else { kernel.control.lease_end }),
+            lease_end: time::Instant::from_nanos(if ignores_lease { u64::MAX } else { kernel.reported_lease_end() }),
             // Every modeled stall wakes the event loop, so several are rarely taken for one.
             stall_ended: Some(time::Instant::from_nanos(kernel.control.stalls.last_end)),
             hosts_seen: &BTreeMap::new(),

@@ -53,7 +53,7 @@ fn all_layouts_keep_their_invariants_and_recover() {
     assert!(sum.silent_owners_left > seeds / 10, "{sum:?}");
     assert!(sum.adaptations > seeds / 20 && sum.partial_conclusions > 0, "{sum:?}");
     assert!(sum.logs_set_aside > seeds / 50 && sum.named_risks > 0, "{sum:?}");
-    assert!(sum.slow_failovers > seeds / 20, "{sum:?}");
+    assert!(sum.slow_failovers > seeds / 20 && sum.rests > 10 * seeds, "{sum:?}");
     // "Unknown" is always true, so it must not be the only answer. These agents restart very often.
     assert!(sum.unknown_downtimes > 0 && 2 * sum.measured_downtimes > sum.unknown_downtimes, "{sum:?}");
     assert!(sum.moves > seeds / 10 && sum.terms > seeds, "{sum:?}");

@@ -1,6 +1,7 @@
 //! Measures how much `CLOCK_BOOTTIME` has gained on the hardware clock. A hold must not end early
 //! because NTP speeds up the clock (docs/internals/safety.md, rule 2).
 
+use baton_protocol::schedule::ROUND_INTERVALS;
 use baton_types::ids::Nanos;
 
 /// Returns how far `CLOCK_BOOTTIME` is ahead of `CLOCK_MONOTONIC_RAW`. The lead is negative if NTP
@@ -9,7 +10,7 @@ pub(super) fn lead(boot: Nanos, raw: Nanos) -> i64 {
     boot.cast_signed().wrapping_sub(raw.cast_signed())
 }
 
-/// The minimum lead over at least the last `window`, from one reading per interval.
+/// The minimum lead over at least the last `window`, from one reading per tick.
 ///
 /// Instead of a list of readings, this keeps the minimum of the current span and of the previous,
 /// complete one. Each span lasts one window.
@@ -22,23 +23,38 @@ pub(super) struct MinLeadWindow {
     current_min: i64,
     previous_min: i64,
     last: i64,
-    /// The amount by which the lead decreased between the last two readings.
+    last_at: Nanos,
+    /// The amount by which the lead decreased between the last two readings, and the time between them.
     last_decrease: i64,
+    last_gap: Nanos,
 }
 
 impl MinLeadWindow {
     pub(super) fn new(window: Nanos, boot: Nanos, raw: Nanos) -> Self {
         let lead = lead(boot, raw);
-        Self { window, span_start: raw, current_min: lead, previous_min: lead, last: lead, last_decrease: 0 }
+        Self {
+            window,
+            span_start: raw,
+            current_min: lead,
+            previous_min: lead,
+            last: lead,
+            last_at: raw,
+            last_decrease: 0,
+            last_gap: 0,
+        }
     }
 
     /// Adds a reading and returns the minimum lead.
     pub(super) fn update(&mut self, boot: Nanos, raw: Nanos) -> i64 {
         let lead = lead(boot, raw);
         // A slow clock may have kept falling behind after the last reading, before it was sped up.
-        self.current_min = self.current_min.min(lead).min(self.last - self.last_decrease);
+        let gap = raw.saturating_sub(self.last_at);
+        let gaps = ((gap + self.last_gap / 2) / self.last_gap.max(1)).clamp(1, ROUND_INTERVALS);
+        self.current_min = self.current_min.min(lead).min(self.last - self.last_decrease * gaps.cast_signed());
         self.last_decrease = (self.last - lead).max(0);
         self.last = lead;
+        self.last_at = raw;
+        self.last_gap = gap;
         if raw.saturating_sub(self.span_start) >= self.window {
             (self.previous_min, self.current_min, self.span_start) = (self.current_min, lead, raw);
         }

@@ -7,8 +7,8 @@ use baton_types::ids::Nanos;
 
 /// Returns whether any of `ends` may come before the next tick, which can be up to half an interval
 /// late.
-pub(super) fn is_imminent(now: Nanos, interval: Nanos, mut ends: impl Iterator<Item = Nanos>) -> bool {
-    ends.any(|end| end <= now + interval + interval / 2)
+pub(super) fn is_imminent(next_tick: Nanos, interval: Nanos, mut ends: impl Iterator<Item = Nanos>) -> bool {
+    ends.any(|end| end <= next_tick + interval / 2)
 }
 
 #[cfg(test)]
@@ -20,11 +20,12 @@ mod tests {
         let (interval, end) = (4_000, 21_300);
         for first in 0..interval {
             let ticks = (first..end).step_by(interval as usize);
-            let seen = ticks.into_iter().find(|now| is_imminent(*now, interval, [end + 9_000, end].into_iter()));
+            let seen =
+                ticks.into_iter().find(|now| is_imminent(*now + interval, interval, [end + 9_000, end].into_iter()));
             assert!(seen.is_some_and(|now| end - now > interval / 2), "{first}: {seen:?}");
         }
         assert!(
-            !is_imminent(0, interval, [3 * interval].into_iter()),
+            !is_imminent(interval, interval, [3 * interval].into_iter()),
             "a lease of four intervals, just before its renewal"
         );
         assert!(is_imminent(5_000, interval, [0].into_iter()), "expired or never started");

@@ -5,7 +5,7 @@ use std::sync::atomic::{
     Ordering::{Acquire, Relaxed, Release},
 };
 
-use super::clock_gain;
+use super::{clock_gain, sleep::Alarm};
 use baton_protocol::{
     adaptation::Measurement,
     pair::{Declaration, LeaseLimit},
@@ -72,6 +72,11 @@ pub struct HeartbeatState {
     pub paused: AtomicBool,
     /// Whether all peers expect the paths to take turns.
     pub may_alternate: AtomicBool,
+    /// For how much longer than an interval this member may be silent, or 0.
+    pub rest: AtomicU64,
+    /// The rest that the thread has planned after its last tick.
+    pub(super) planned_rest: AtomicU64,
+    pub(super) alarm: Alarm,
     /// An upper limit for the interval that overrides the configuration, in nanoseconds; 0 for
     /// none.
     pub interval_max: AtomicU64,
@@ -90,6 +95,11 @@ pub struct HeartbeatState {
 }
 
 impl HeartbeatState {
+    /// Makes a resting thread send what has changed immediately.
+    pub fn rouse(&self) {
+        self.alarm.rouse();
+    }
+
     /// Sets for how long a link may be silent before it is down.
     pub fn set_hold(&self, hold: Nanos) {
         self.hold.store(hold, Relaxed);
@@ -173,18 +183,19 @@ impl HeartbeatState {
         (self.stall_ns.load(Relaxed) > limit).then(|| self.stall_ended.load(Relaxed))
     }
 
-    /// Returns this machine's stalls as of `now` (rule 2). A thread that has not run for one and a
-    /// half intervals counts as stalled, even if it has not noticed yet.
+    /// Returns this machine's stalls as of `now` (rule 2). A thread that is half an interval
+    /// late counts as stalled, even if it has not noticed yet.
     pub fn stalls(&self, now: Nanos, interval: Nanos) -> Stalls {
         // The loads are in the reverse order of the stores, so a stall is never missed.
         let last_tick = self.last_tick.load(Acquire);
         let unobserved = self.observed_window.load(Acquire) < self.longest_hold.load(Relaxed);
         let total = self.stalled.load(Acquire);
+        let pause = interval + self.planned_rest.load(Relaxed);
         Stalls {
             observing_since: if unobserved { now } else { self.observing_since.load(Relaxed) },
             total,
             last_end: self.stall_ended.load(Relaxed),
-            current_since: (now.saturating_sub(last_tick) > interval + interval / 2).then_some(last_tick + interval),
+            current_since: (now.saturating_sub(last_tick) > pause + interval / 2).then_some(last_tick + interval),
         }
     }
 

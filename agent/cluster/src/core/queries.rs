@@ -21,8 +21,28 @@ impl Core {
 
     /// Whether all other members expect heartbeats to use the paths in turn.
     pub fn may_alternate_paths(&self) -> bool {
+        self.all_others_support(Protocol::ALTERNATION)
+    }
+
+    /// Whether this member may [rest](crate::schedule), because nothing depends on its lease.
+    pub fn may_rest(&self) -> bool {
+        let me = self.settings.me;
+        let has_role = self.state.groups_involving(me).next().is_some()
+            || self.state.groups.values().any(|group| group.draining() == Some(me));
+        let is_alone =
+            self.state.alone.is_some() || self.view.tie_breaker.alone.is_some() || self.view.tie_breaker.mine;
+        let needs_time = self.two_node.has_slow_targets();
+        self.is_started()
+            && self.is_locally_idle()
+            && !has_role
+            && !is_alone
+            && !needs_time
+            && self.all_others_support(Protocol::RESTING)
+    }
+
+    fn all_others_support(&self, protocol: Protocol) -> bool {
         let mut others = self.settings.voters.iter().filter(|(voter, _)| *voter != self.settings.me);
-        others.all(|(voter, _)| self.report_of(*voter).is_some_and(|report| report.protocol >= Protocol::ALTERNATION))
+        others.all(|(voter, _)| self.report_of(*voter).is_some_and(|report| report.protocol >= protocol))
     }
 
     /// Returns the voters in the log that this machine's configuration omits or gives another role.

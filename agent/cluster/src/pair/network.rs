@@ -126,7 +126,9 @@ impl NetworkTieBreaker {
         commands.extend(self.beacons.step(at, stance, merit));
         commands.extend(self.targets.step(at, self.urgency(at)));
         commands.extend(self.store_records());
-        self.lease.offer(at, Terms::wanted(at.lease, self.targets.response_time(), self.records.partner.is_old));
+        // A node may rest before its last acknowledged heartbeat and after it, and only then ask a target.
+        let answer_time = self.targets.response_time() + Duration::from_nanos(2 * at.rest);
+        self.lease.offer(at, Terms::wanted(at.lease, answer_time, self.records.partner.is_old));
         let limit = self.lease.limit(at, stance, merit, at.is_leaving && self.is_waiver_on_disk);
         let (may_take_over, has_met_rival) = (proof.is_some(), self.precedence.has_met_rival(at, stance));
         Decision { commands, limit, may_take_over, has_outlasted_rival, has_met_rival, wake_at: self.wake_at(at) }
@@ -280,6 +282,11 @@ impl NetworkTieBreaker {
         !self.records.partner.beacons_arrive || responder.has_other_key
     }
 
+    /// Whether a takeover would be slower if a rest delayed its first request.
+    pub fn has_slow_targets(&self) -> bool {
+        self.targets.are_slow()
+    }
+
     pub const fn is_partner_off(&self) -> bool {
         self.records.boot.is_partner_off
     }
@@ -293,6 +300,8 @@ impl NetworkTieBreaker {
         let partner_serves = self.precedence.partner_stance(at).is_some_and(|stance| stance >= Stance::Serving);
         let allowance = if self.records.partner.is_old {
             Assurance::of_old_version(at.longest_lease).allowance
+        } else if at.owns_groups && !partner_serves {
+            self.lease.offered().allowance(at.longest_lease)
         } else {
             let declared = at.declaration.map(|partner| partner.assurance(at.longest_lease, at.partner_is_alone));
             declared.map_or_else(|| Terms::default().allowance(at.longest_lease), |it| it.allowance)

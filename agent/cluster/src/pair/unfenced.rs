@@ -45,7 +45,8 @@ impl TwoNode {
         }
         out.wake_at_expiry(ctx.heartbeat_timeout_at(other));
         // The heartbeat thread steps the core when this time is less than an interval away.
-        let due = acknowledgment_due(nanos(situation.lease), situation.acknowledged, situation.last_seen);
+        let due =
+            acknowledgment_due(nanos(situation.lease), situation.acknowledged, situation.last_seen, situation.rest);
         if due < ctx.now + ctx.interval_ns() {
             out.wake_at(due);
         }
@@ -140,6 +141,10 @@ impl TwoNode {
 
     fn continues_alone(&self, ctx: &Context<'_>) -> bool {
         ctx.view.tie_breaker.mine || self.fence.attempt() != FenceAttempt::None
+    }
+
+    pub(crate) fn has_slow_targets(&self) -> bool {
+        self.network.has_slow_targets()
     }
 
     pub(crate) const fn lease_limit(&self) -> Option<LeaseLimit> {

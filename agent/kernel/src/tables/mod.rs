@@ -17,7 +17,7 @@ use std::{
     fs::File,
     sync::{
         OnceLock,
-        atomic::{Ordering, fence},
+        atomic::{AtomicU64, Ordering, fence},
     },
 };
 
@@ -53,6 +53,8 @@ pub struct Tables {
     /// The file behind the rows, unless they are BPF maps.
     memory: Option<File>,
     renewer: OnceLock<Renewer>,
+    /// For how long a peer rests if it may.
+    peer_rest: AtomicU64,
 }
 
 /// The memory behind the tables.
@@ -80,6 +82,7 @@ pub struct HeartbeatFields {
     pub leader: Option<VoterId>,
     /// The voters that the sender cannot reach. Voter n is bit n - 1.
     pub unreachable: u8,
+    pub may_rest: bool,
     /// The progress counter.
     pub token: u32,
     /// The digest of the configuration.
@@ -95,7 +98,7 @@ impl Tables {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {
             return Err(KernelError::Missing("the control table entry"));
         }
-        Ok(Self { rows, in_kernel, memory: None, renewer: OnceLock::new() })
+        Ok(Self { rows, in_kernel, memory: None, renewer: OnceLock::new(), peer_rest: AtomicU64::new(0) })
     }
 
     /// Returns whether BPF programs timestamp, verify and acknowledge heartbeats. Otherwise, the
@@ -165,7 +168,11 @@ impl Tables {
     }
 
     pub fn peer_view(&self, voter: VoterId) -> PeerView {
-        PeerView::of(self.peer(voter))
+        PeerView::of(voter, self.peer(voter), self.peer_rest.load(Ordering::Relaxed))
+    }
+
+    pub fn set_peer_rest(&self, rest: Nanos) {
+        self.peer_rest.store(rest, Ordering::Relaxed);
     }
 
     /// Returns the send time of the newest heartbeat that a peer has acknowledged.
@@ -187,15 +194,16 @@ impl Tables {
     /// valid if another program has taken that one's place.
     pub fn heartbeat(&self, to: VoterId, link: u8, sequence: u64, fields: &HeartbeatFields) -> [u8; wire::BYTES] {
         let control = self.control();
+        let me = VoterId(control.me.load() as u8);
         let mut words = Heartbeat {
             cluster: control.cluster.load() as u32,
             kind: wire::KIND_HEARTBEAT,
-            node: control.me.load() as u8,
+            node: me.0,
             to: to.0,
             link,
             flags: fields.flags,
             leader: fields.leader.map_or(0, |leader| leader.0),
-            unreachable: fields.unreachable,
+            unreachable: fields.unreachable | if fields.may_rest { view::resting_mark(me) } else { 0 },
             sequence: wire::sequence_number(fields.incarnation.unwrap_or_else(|| control.incarnation.load()), sequence),
             stamp: 0,
             gate_index: control.gate_index.load(),

@@ -6,7 +6,9 @@ use baton_ebpf::{
     wire,
 };
 
+use baton_host::clock;
 use baton_types::ids::{Incarnation, Index, Nanos, VoterId};
+use baton_types::timing::after_rest;
 
 /// A peer's state according to its heartbeats. Times are on this machine's boot clock, and 0 means
 /// never.
@@ -17,6 +19,10 @@ pub struct PeerView {
     pub last_acknowledged: Nanos,
     /// When the last valid heartbeat arrived.
     pub last_seen: Nanos,
+    /// Whether the peer may rest between its heartbeats. The two times above then include that rest.
+    pub may_rest: bool,
+    /// How much of it `last_seen` includes.
+    pub rested: Nanos,
     /// When the last valid acknowledgment arrived. It shows that the host is alive, even if its
     /// agent is not.
     pub host_seen: Nanos,
@@ -49,13 +55,20 @@ pub struct PeerView {
 }
 
 impl PeerView {
-    pub(crate) fn of(peer: &Peer) -> Self {
+    pub(crate) fn of(id: VoterId, peer: &Peer, rest: Nanos) -> Self {
+        let unreachable = peer.unreachable.load() as u8;
+        let may_rest = unreachable & resting_mark(id) != 0;
+        let (rest, now) = if may_rest { (rest, clock::now()) } else { (0, 0) };
+        let arrived_at = peer.last_seen.load();
+        let last_seen = after_rest(arrived_at, rest, now);
         let flags = peer.flags.load() as u16;
         let leader = peer.leader.load() as u8;
         Self {
             floor: peer.floor.load(),
-            last_acknowledged: peer.acknowledged.load(),
-            last_seen: peer.last_seen.load(),
+            last_acknowledged: after_rest(peer.acknowledged.load(), rest, now),
+            last_seen,
+            may_rest,
+            rested: last_seen - arrived_at,
             host_seen: peer.host_seen.load(),
             incarnation: peer.incarnation.load(),
             holds_lease: flags & wire::FLAG_LEASE != 0,
@@ -71,9 +84,14 @@ impl PeerView {
             leader: (leader != 0).then_some(VoterId(leader)),
             term: peer.term.load(),
             digest: peer.digest.load() as u32,
-            unreachable: peer.unreachable.load() as u8,
+            unreachable: unreachable & !resting_mark(id),
         }
     }
+}
+
+/// A member declares that it may rest by listing itself as unreachable, which earlier versions ignore.
+pub(super) const fn resting_mark(member: VoterId) -> u8 {
+    (member.bit() >> 1) as u8
 }
 
 /// A histogram in which bucket b counts values in [2^b, 2^(b+1)) ns. The last bucket also counts

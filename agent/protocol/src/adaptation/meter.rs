@@ -46,6 +46,8 @@ pub struct Meter {
     timing: Timing,
     result: Measurement,
     last_tick: Nanos,
+    /// The rest since the last tick.
+    rested: Nanos,
     round_trips: [RoundTrip; PEERS_MAX],
     round_trip_measured_at: Nanos,
     wait: Wait,
@@ -78,6 +80,7 @@ impl Meter {
             timing,
             result: Measurement::default(),
             last_tick: now,
+            rested: 0,
             round_trips: [RoundTrip::default(); PEERS_MAX],
             round_trip_measured_at: now,
             wait: Wait::default(),
@@ -93,11 +96,18 @@ impl Meter {
         self.observe_round_trips(now, peers);
         self.observe_majority(now, peers);
         self.last_tick = now;
+        self.rested = 0;
+    }
+
+    /// Records that this member has chosen to send nothing for so much longer than an interval.
+    pub const fn excuse_rest(&mut self, rested: Nanos) {
+        self.rested = rested;
     }
 
     /// Every peer counts here, because the lease depends on the slowest one once another has failed.
     fn observe_round_trips(&mut self, now: Nanos, peers: &[Contact]) {
         let Timing { interval_ns, lease_ns, .. } = self.timing;
+        // After a rest, too, an acknowledgment is read long after it has arrived.
         let was_stalled = now > self.last_tick + interval_ns + interval_ns / 2;
         let (mut slowest, mut slow_peer) = (0, None);
         for (peer, last) in peers.iter().zip(&mut self.round_trips) {
@@ -136,7 +146,10 @@ impl Meter {
             }
             self.wait = Wait { since: acknowledged, incarnations, ..Wait::default() };
         }
-        let heard_at = of_majority(peers, |peer| peer.last_seen).min(self.last_tick);
+        if self.wait.since > 0 {
+            self.wait.since += self.rested;
+        }
+        let heard_at = of_majority(peers, |peer| peer.last_seen).min(self.last_tick + self.rested);
         self.wait.silence = self.wait.silence.max(now.saturating_sub(heard_at));
         self.wait.was_peer_starting |= peers.iter().any(|peer| peer.last_seen > self.wait.since && !peer.knows_leader);
     }

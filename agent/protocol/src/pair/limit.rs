@@ -40,9 +40,9 @@ impl LeaseLimit {
 }
 
 /// Returns from when the partner's acknowledgments count as missing. On a slow path, they are always late,
-/// so its heartbeats must have stopped too.
-pub fn acknowledgment_due(lease: Nanos, acknowledged: Nanos, last_seen: Nanos) -> Nanos {
+/// so its heartbeats must have stopped too. `rest` is this node's own.
+pub fn acknowledgment_due(lease: Nanos, acknowledged: Nanos, last_seen: Nanos, rest: Nanos) -> Nanos {
     let notice = nanos(notice(Duration::from_nanos(lease)));
     // The second acknowledgment needs a moment to arrive.
-    (acknowledged.max(last_seen) + notice + notice / 20).min(acknowledged + 2 * notice)
+    (acknowledged.max(last_seen) + notice + notice / 20).min(acknowledged + 2 * notice + rest)
 }

@@ -2,7 +2,7 @@
 
 use crate::{components::Sources, node::Snapshot};
 use baton_api::status::{InterfaceStatus, LinkStatus};
-use baton_cluster::schedule::is_link_up;
+use baton_cluster::schedule::{is_link_up, rest_time};
 use baton_config::Voter;
 use baton_kernel::{Enforcement, Hook, Mechanism};
 use baton_telemetry::histogram::Log2Histogram;
@@ -16,8 +16,10 @@ pub fn links(sources: &Sources, snapshot: &Snapshot, voter: &Voter) -> Vec<LinkS
         let find = |program| hooks.iter().find(|hook| hook.interface.name == device && hook.program == program);
         let receivers = ["beat_xdp", "beat_ingress", "beat_ip_ingress", "gate_ingress"];
         let hook = receivers.into_iter().find_map(find).filter(|_| tables.in_kernel());
-        let peer_silence = snapshot.now().saturating_sub(tables.peer_view(voter.id).last_seen);
+        let peer = tables.peer_view(voter.id);
+        let peer_silence = snapshot.now().saturating_sub(peer.last_seen);
         let interval = snapshot.datapath.heartbeat_interval;
+        let interval = if peer.may_rest { rest_time(interval) } else { interval };
         let last_seen_ns = (row.last_seen != 0).then(|| snapshot.now().saturating_sub(row.last_seen));
         LinkStatus {
             address: baton_host::address_book::current(voter.id, link.address).to_string(),

@@ -27,7 +27,7 @@ const SLOWER_NS_MIN: Nanos = MILLISECOND / 2;
 struct Sample {
     /// The peer's heartbeats that did not arrive.
     lost: u64,
-    /// The peer's heartbeats, including the lost ones. This member has sent the same number.
+    /// The peer's heartbeats, including the lost ones. This member has sent a multiple of that on each link.
     all: u64,
     /// This member's heartbeats that the peer acknowledged.
     acknowledged: u64,
@@ -47,10 +47,10 @@ impl Sample {
         }
     }
 
-    /// Returns the share of acknowledged heartbeats. It also drops, on all links, if the peer
-    /// refuses to acknowledge them.
+    /// Returns the acknowledgments for 1,000 of the peer's heartbeats. They differ on all links alike if the peer
+    /// refuses to acknowledge, or if one of the two members rests.
     fn acknowledged_permille(&self) -> u64 {
-        (self.acknowledged * 1_000 / self.all.max(1)).min(1_000)
+        self.acknowledged * 1_000 / self.all.max(1)
     }
 
     /// Returns the loss in the worse direction, in permille. `best` is the acknowledged share on

@@ -27,6 +27,7 @@ use baton_cluster::{
     core::Core,
     ids::{Epoch, GroupId, Incarnation, Index, MILLISECOND, Nanos, VoterId},
     pair::Declaration,
+    schedule::{reported_lease_end, rest_time},
     timing::Timing,
     view::{PeerView, RaftView, View},
 };
@@ -54,6 +55,8 @@ pub struct KernelDatapath {
     started: Nanos,
     /// The previous agent's restart helper, until the adoption ends.
     restart_helper: Option<HelperConnection>,
+    /// What the core has last put into the heartbeats.
+    advertised: Option<(RaftView, Option<Declaration>, u16, Nanos)>,
 }
 
 impl KernelDatapath {
@@ -80,6 +83,7 @@ impl KernelDatapath {
             incarnation: parts.incarnation,
             started,
             restart_helper,
+            advertised: None,
         }
     }
 
@@ -103,7 +107,7 @@ impl KernelDatapath {
             enforcement: self.kernel.enforcement(),
             acknowledges_heartbeats: self.kernel.acknowledges_heartbeats(),
             heartbeat_interval: self.heartbeats.interval(self.timing.interval_ns),
-            lease_end: self.tables.lease_end(),
+            lease_end: reported_lease_end(self.tables.lease_end(), self.heartbeats.rest.load(Relaxed)),
             gate_index: self.tables.gate_index(),
             gates: active
                 .slots
@@ -179,13 +183,15 @@ impl Datapath for KernelDatapath {
         self.heartbeats.set_hold(core.hold_ns());
         let clock_gain = self.heartbeats.clock_gain(now, raw);
         let (active, links, me) = (self.store.active(), self.links.borrow(), core.settings().me);
+        let rest = self.heartbeats.rest.load(Relaxed);
         let is_gate_bypassed = self.gate_watch.verdict() != Verdict::Working;
         View {
             now,
             clock_gain,
             clock_lead: now.wrapping_sub(raw).cast_signed(),
             peers: self.peers.iter().map(|peer| (*peer, peer_view(&self.tables, *peer, me))).collect(),
-            lease_end: self.tables.lease_end(),
+            lease_end: reported_lease_end(self.tables.lease_end(), rest),
+            rest,
             stalls: self.heartbeats.stalls(now, self.heartbeats.interval(self.timing.interval_ns)),
             interfaces_up: links.network.all_interfaces_up(),
             unaffected_groups: links.network.unaffected_groups(&active.config),
@@ -210,7 +216,15 @@ impl Datapath for KernelDatapath {
         heartbeats.log_index.store(raft.log_index, Relaxed);
         heartbeats.interval_max.store(self.timing.interval_for(core.state().lease_ns), Relaxed);
         // In a heartbeat, a voter's bit is its ID minus one.
-        heartbeats.unreachable.store(u32::from(core.unreachable_mask() >> 1), Relaxed);
+        let unreachable = core.unreachable_mask() >> 1;
+        heartbeats.unreachable.store(u32::from(unreachable), Relaxed);
+        let rest = if core.may_rest() { rest_time(heartbeats.interval(self.timing.interval_ns)) } else { 0 };
+        heartbeats.rest.store(rest, Relaxed);
+        let news = Some((raft, core.lease_limit().map(|limit| limit.declaration), unreachable, rest));
+        if self.advertised != news {
+            self.advertised = news;
+            heartbeats.rouse();
+        }
     }
 
     fn show_progress(&mut self) {
@@ -257,6 +271,7 @@ impl Datapath for KernelDatapath {
 
     fn set_gate_index(&mut self, index: Index) {
         self.tables.set_gate_index(index);
+        self.heartbeats.rouse();
     }
 
     fn complete_adoption(&mut self) {
@@ -292,6 +307,7 @@ pub fn peer_view(tables: &Tables, peer: VoterId, me: VoterId) -> PeerView {
         last_acknowledged: row.last_acknowledged,
         floor: row.floor,
         last_seen: row.last_seen,
+        rested: row.rested,
         incarnation: row.incarnation,
         holds_lease: row.holds_lease,
         gate_index: row.gate_index,

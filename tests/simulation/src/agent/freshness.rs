@@ -18,8 +18,10 @@ pub(super) fn check(world: &mut World, position: usize, node: &Node, response: &
     // A view may be 1 ms old, so it can lack a newer heartbeat.
     let recent = 2 * MILLISECOND..world.timing.lease_ns / 2;
     let is_recent = |at: Nanos| at > 0 && recent.contains(&now.saturating_sub(at));
-    let overlooked = kernel.view().into_iter().find(|(id, peer)| {
-        is_recent(peer.last_seen) && is_recent(peer.last_acknowledged) && assumes_unreachable(response, node, now, *id)
+    let overlooked = kernel.view(now).into_iter().find(|(id, peer)| {
+        is_recent(peer.arrived_at())
+            && is_recent(peer.last_acknowledged)
+            && assumes_unreachable(response, node, now, *id)
     });
     if let Some((id, _)) = overlooked {
         let description =

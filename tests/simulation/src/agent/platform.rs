@@ -10,6 +10,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Incarnation, Index, Nanos, VoterId},
     message::Message,
     pair::{PairSettings, ThirdVote, TieBreakerView},
+    schedule::rest_time,
     time::WallTime,
     view::{LogProgress, RaftView, View},
 };
@@ -21,7 +22,7 @@ use baton_node::{
 use super::{Process, executor, raft_io};
 use crate::{
     faults::Trigger,
-    kernel::Kernel,
+    kernel::{Control, Kernel},
     machine::Machine,
     mutation::Mutation,
     pair,
@@ -92,8 +93,9 @@ impl Datapath for Simulated<'_, '_> {
             now: machine.local(now),
             clock_gain: machine.clock.gained(now, core.hold_ns()),
             clock_lead: machine.clock.lead(now),
-            peers: kernel.view(),
-            lease_end: kernel.control.lease_end,
+            peers: kernel.view(machine.local(now)),
+            lease_end: kernel.reported_lease_end(),
+            rest: kernel.control.rest,
             stalls: kernel.control.stalls,
             delays: Delays {
                 known: None,
@@ -110,14 +112,26 @@ impl Datapath for Simulated<'_, '_> {
     }
 
     fn advertise(&mut self, core: &Core, raft: RaftView) {
-        self.0.borrow_mut().kernel(|Kernel { control, .. }| {
+        let host = &mut *self.0.borrow_mut();
+        let may_rest = core.may_rest() && host.world.network.alternates;
+        let rest = if may_rest { rest_time(host.world.timing.interval_ns) } else { 0 };
+        let news = |it: &Control| {
+            (it.limit.map(|limit| limit.declaration), it.unreachable, it.leader, it.term, it.log_index, it.rest)
+        };
+        let has_news = host.kernel(|Kernel { control, .. }| {
+            let before = news(control);
+            control.rest = rest;
             control.limit = core.lease_limit();
             control.may_alternate = core.may_alternate_paths();
             control.unreachable = core.unreachable_mask();
             control.leader = raft.leader.map_or(0, |leader| leader.0);
             (control.term, control.log_index) = (raft.term, raft.log_index);
             control.applied = core.state().applied;
+            news(control) != before
         });
+        if has_news {
+            host.world.rouse(host.position, host.process);
+        }
     }
 
     fn show_progress(&mut self) {
@@ -158,9 +172,10 @@ impl Datapath for Simulated<'_, '_> {
     }
 
     fn set_gate_index(&mut self, index: Index) {
-        let mut host = self.0.borrow_mut();
+        let host = &mut *self.0.borrow_mut();
         host.trace(">", Command::SetGateIndex(index));
         host.kernel(|kernel| kernel.control.gate_index = index);
+        host.world.rouse(host.position, host.process);
     }
 
     fn complete_adoption(&mut self) {

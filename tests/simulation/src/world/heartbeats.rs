@@ -10,7 +10,10 @@ use baton_cluster::{
 };
 
 use super::{Event, World};
-use crate::kernel::{Heartbeat, InFlight, Kernel};
+use crate::{
+    agent::{Agent, Process},
+    kernel::{Heartbeat, InFlight, Kernel},
+};
 
 impl World {
     pub(super) fn kernel_event(&mut self, event: Event) {
@@ -93,34 +96,76 @@ impl World {
             return;
         };
         let now = machine.local(self.now);
-        let generation = machine.generation;
         let (Some(kernel), Some(agent)) = (machine.kernel.as_mut(), machine.agent.as_mut()) else {
             return;
         };
+        if self.now < agent.process.heartbeat_at {
+            // The core has ended the rest for which this timer was set.
+            return;
+        }
         let stalled = now > agent.process.heartbeat_due + interval / 2;
         if stalled {
-            kernel.control.stalls.total += now - agent.process.heartbeat_due;
+            kernel.control.stalls.total += now - agent.process.heartbeat_due + agent.process.rested;
             kernel.control.stalls.last_end = now;
         }
-        // Missed heartbeats are skipped.
-        agent.process.heartbeat_due = (agent.process.heartbeat_due + interval).max(now + interval / 2);
-        let next = machine.clock.instant(agent.process.heartbeat_due);
         let hold = agent.node.core().hold_ns();
-        let has_new_delay = self.timing.is_adaptive
-            && measure(agent.process.meter.get_or_insert_with(|| Meter::new(self.timing, now)), kernel, now);
+        let mut has_new_delay = false;
+        if self.timing.is_adaptive {
+            let meter = agent.process.meter.get_or_insert_with(|| Meter::new(self.timing, now));
+            meter.excuse_rest(agent.process.rested);
+            has_new_delay = measure(meter, kernel, now);
+        }
         let regained = kernel.renew_alone(kernel.control.limit, now);
         let summary = kernel.summary(now, hold, interval);
-        let steady = kernel.next_expiry(hold) > now + interval + interval / 2;
-        let expiry_is_near = std::mem::replace(&mut agent.process.steady, steady) && !steady;
-        let wakes = std::mem::replace(&mut agent.process.summary, summary) != summary || stalled || expiry_is_near;
+        let has_changed = std::mem::replace(&mut agent.process.summary, summary) != summary || stalled;
         // An overlap that a named risk has caused must end in time.
         if regained || self.network_pair.is_some() {
             self.check_serving();
         }
         self.send_heartbeats(position, stalled);
-        self.queue.push(next, Event::HeartbeatTimer(position, generation));
-        if wakes || has_new_delay {
+        let expiry_is_near = self.plan_next_tick(position, has_changed || summary.misses_partner());
+        if has_changed || expiry_is_near || has_new_delay {
             crate::agent::wake(self, position);
+        }
+    }
+
+    /// Returns whether an expiry has just become imminent.
+    fn plan_next_tick(&mut self, position: usize, is_disturbed: bool) -> bool {
+        let interval = self.timing.interval_ns;
+        let machine = &mut self.machines[position];
+        let now = machine.local(self.now);
+        let (Some(kernel), Some(Agent { node, process, .. })) = (&machine.kernel, machine.agent.as_deref_mut()) else {
+            return false;
+        };
+        let hold_end = kernel.first_hold_end(now, node.core().hold_ns());
+        let mut pause = interval;
+        if let Some((schedule, _)) = &mut process.schedule {
+            if is_disturbed || kernel.control.rest == 0 {
+                schedule.disturb(now, interval);
+            }
+            pause = schedule.pause(now, interval, hold_end);
+        }
+        process.rested = pause - interval;
+        self.checker.statistics.rests += u64::from(pause > interval);
+        // Missed heartbeats are skipped.
+        process.heartbeat_due = (process.heartbeat_due + interval).max(now + interval / 2) + process.rested;
+        process.heartbeat_at = machine.clock.instant(process.heartbeat_due);
+        self.queue.push(process.heartbeat_at, Event::HeartbeatTimer(position, machine.generation));
+        let expiry = if kernel.control.rest > 0 { hold_end } else { hold_end.min(kernel.control.lease_end) };
+        let was_steady = process.steady;
+        process.steady = expiry > now + pause + interval / 2;
+        was_steady && !process.steady
+    }
+
+    /// Ends the rest of a heartbeat thread.
+    pub fn rouse(&mut self, position: usize, process: &mut Process) {
+        let machine = &self.machines[position];
+        let now = machine.local(self.now);
+        if process.rested > 0 && now < process.heartbeat_due {
+            process.rested = process.rested.saturating_sub(process.heartbeat_due - now);
+            process.heartbeat_due = now;
+            process.heartbeat_at = self.now;
+            self.queue.push(self.now, Event::HeartbeatTimer(position, machine.generation));
         }
     }
 
@@ -169,7 +214,7 @@ impl World {
 
 /// Returns whether the measurement has changed.
 fn measure(meter: &mut Meter, kernel: &Kernel, now: Nanos) -> bool {
-    let contacts = kernel.view().into_iter().map(|(id, peer)| Contact {
+    let contacts = kernel.view(now).into_iter().map(|(id, peer)| Contact {
         id: Some(id),
         acknowledged: peer.lease_basis,
         last_seen: peer.last_seen,

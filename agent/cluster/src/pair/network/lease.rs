@@ -100,6 +100,10 @@ impl OwnLease {
         }
     }
 
+    pub const fn offered(&self) -> Terms {
+        self.offered
+    }
+
     /// `merit` is set while this node is alone.
     pub fn limit(&self, at: &Situation, stance: Stance, merit: Option<Merit>, waives: bool) -> LeaseLimit {
         let is_withdrawn = stance == Stance::Withdrawn;

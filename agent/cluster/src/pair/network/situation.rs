@@ -24,6 +24,8 @@ pub(in crate::pair) struct Situation {
     pub partner: Partner,
     /// The arrival of the partner's newest heartbeat.
     pub last_seen: Nanos,
+    /// See [`crate::view::View::rest`].
+    pub rest: Nanos,
     /// What the partner's heartbeats declare, while they arrive and its agent is not hung.
     pub declaration: Option<Declaration>,
     /// The send time of the newest heartbeat that the partner has acknowledged, or 0.
@@ -87,7 +89,7 @@ impl Situation {
 
     pub fn misses_acknowledgments(&self) -> bool {
         self.acknowledged == 0
-            || self.boot_time >= acknowledgment_due(nanos(self.lease), self.acknowledged, self.last_seen)
+            || self.boot_time >= acknowledgment_due(nanos(self.lease), self.acknowledged, self.last_seen, self.rest)
     }
 
     /// Returns when beacons begin. That is later than the first request, so that lost heartbeats cause few.

@@ -164,6 +164,10 @@ impl Targets {
         self.unanswered_since.is_some_and(|since| now > since + ANSWER_GAP_MAX)
     }
 
+    pub fn are_slow(&self) -> bool {
+        self.response_time > NEGLIGIBLE
+    }
+
     pub const fn response_time(&self) -> Duration {
         self.response_time
     }

@@ -16,6 +16,7 @@ fn declared(stance: Stance) -> Declaration {
 
 fn paired(ms: u64) -> Situation {
     Situation {
+        rest: 0,
         now: at_ms(ms),
         boot_time: ms * MILLISECOND,
         clock_gain: Duration::ZERO,

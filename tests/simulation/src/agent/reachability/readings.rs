@@ -111,11 +111,11 @@ impl Host for Readings<'_> {
     }
 
     fn holds_lease(&self) -> bool {
-        self.now.as_nanos() < self.kernel.control.lease_end
+        self.now.as_nanos() < self.kernel.reported_lease_end()
     }
 
     fn peer(&self, member: VoterId) -> Peer {
-        let peer = self.kernel.view().remove(&member).unwrap_or_default();
+        let peer = self.kernel.view(self.now.as_nanos()).remove(&member).unwrap_or_default();
         Peer {
             sends_heartbeats: self.now.as_nanos() <= peer.last_seen + self.core.hold_ns(),
             holds_lease: peer.holds_lease,

@@ -62,6 +62,7 @@ pub(super) fn run_host(lab: &mut Lab, id: VoterId) -> bool {
 fn view(lab: &Lab, id: VoterId) -> View {
     let host = &lab.hosts[&id];
     View {
+        rest: 0,
         routers: Vec::new(),
         delays: Default::default(),
         separate_links: 0,

@@ -262,6 +262,7 @@ impl World {
                 false => Partner::Starting,
             },
             last_seen: node.seen,
+            rest: 0,
             declaration: declaration.filter(|_| !is_silent && !is_hung),
             acknowledged: node.acknowledged,
             partner_is_alone,
