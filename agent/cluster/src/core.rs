@@ -228,7 +228,10 @@ impl Core {
         if may_start {
             self.election.step(&ctx, leaving, self.handover.defers_election_until(&ctx), &mut out);
         }
-        out.withhold_proposals(|entry| !pair::may_propose(&ctx, entry));
+        let is_overruled = self.two_node.is_overruled(&ctx);
+        out.withhold_proposals(|entry| {
+            !pair::may_propose(&ctx, entry) || (is_overruled && matches!(entry, Entry::Assign { .. }))
+        });
         (self.wake, self.expiry) = (out.wake, out.expiry);
         self.leader_duties.add_successors(&ctx, out.commands)
     }

@@ -73,6 +73,8 @@ mutations! {
     ShortenAtOnce = "shorten_at_once",
     /// Rule 15: a node of a network pair uses a longer lease that its partner may not have applied.
     LengthenUnagreed = "lengthen_unagreed",
+    /// A node that has taken over assigns groups although its partner has precedence (rule 15).
+    AssignOverruled = "assign_overruled",
     /// Rule 15: a takeover does not wait for the longer probe time that the partner has declared.
     IgnoreProbeTime = "ignore_probe_time",
     /// Rule 17: a conclusion that leaves some groups with their owner does not raise its floor.

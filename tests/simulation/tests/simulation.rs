@@ -140,9 +140,9 @@ macro_rules! mutations {
 
         #[test]
         fn every_mutation_has_its_test() {
-            // `regressions` has scenarios for the first four.
+            // `regressions` has scenarios for the first five.
             let tested = [
-                "lengthen_unagreed", "commit_before_alone", "overwrite_committed", "permanent_vips",
+                "lengthen_unagreed", "assign_overruled", "commit_before_alone", "overwrite_committed", "permanent_vips",
                 $(stringify!($name)),*
             ];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {

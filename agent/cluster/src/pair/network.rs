@@ -287,6 +287,11 @@ impl NetworkTieBreaker {
         self.targets.are_slow()
     }
 
+    /// Whether the partner has precedence. This node may still hold the rest of a lease.
+    pub const fn gives_way(&self) -> bool {
+        self.precedence.must_stop_serving()
+    }
+
     pub const fn is_partner_off(&self) -> bool {
         self.records.boot.is_partner_off
     }

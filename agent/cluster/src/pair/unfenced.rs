@@ -15,6 +15,7 @@ use crate::{
     failover::{detector::track_since, grace},
     ids::VoterId,
     message::Message,
+    mutations::Mutation,
     step::{context::Context, output::StepOutput},
     time::nanos,
 };
@@ -141,6 +142,11 @@ impl TwoNode {
 
     fn continues_alone(&self, ctx: &Context<'_>) -> bool {
         ctx.view.tie_breaker.mine || self.fence.attempt() != FenceAttempt::None
+    }
+
+    /// Whether this node has taken over, although its partner has precedence and may be serving.
+    pub(crate) fn is_overruled(&self, ctx: &Context<'_>) -> bool {
+        ctx.view.tie_breaker.mine && self.network.gives_way() && !ctx.mutated(Mutation::AssignOverruled)
     }
 
     pub(crate) fn has_slow_targets(&self) -> bool {

@@ -119,6 +119,11 @@ impl Script {
         self.world.machines[World::position(id)].hung = true;
     }
 
+    /// Stops an agent's core thread for a while.
+    pub fn hang_core_for(&mut self, id: VoterId, duration: u64) {
+        self.world.hang(World::position(id), duration);
+    }
+
     /// Crashes a machine, which loses all pending writes. It stays off until the scenario boots it
     /// or its peer powers it on.
     pub fn crash(&mut self, id: VoterId) {

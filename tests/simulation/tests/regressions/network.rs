@@ -1,9 +1,9 @@
 //! Random sequences of faults on the client network.
 
-use baton_cluster::ids::VoterId;
+use baton_cluster::ids::{MILLISECOND, VoterId};
 use baton_simulation::script::{Cluster, Distraction, Failure, Script};
 
-use super::assert_passes;
+use super::{assert_passes, assert_violates};
 
 const NODES: [VoterId; 2] = [VoterId(1), VoterId(2)];
 
@@ -118,5 +118,28 @@ fn a_pair_without_fences_has_one_owner_after_booting_behind_a_filter() {
         script.distract(&[]);
         script.run_for_holds(100)?;
         script.require("one node serves", |s| NODES.iter().filter(|node| s.member(**node).serves).count() == 1)
+    });
+}
+
+/// The standby hangs at the end of its wait, in which the owner was silent. The owner takes over in that time.
+fn take_over_late(script: &mut Script) -> Result<(), Failure> {
+    // The nodes have started without acknowledgments, which is a named risk for a while.
+    script.run_for_holds(90)?;
+    let owner = script.settle()?.owner;
+    let resumes_after = (55 + script.below(20)) * MILLISECOND;
+    let standby_hangs_at = script.now() + resumes_after - MILLISECOND;
+    script.isolate(owner);
+    script.hang_core_for(owner, resumes_after);
+    script.run_until("the standby's wait has almost ended", |s| s.now() >= standby_hangs_at)?;
+    script.hang_core_for(VoterId(3 - owner.0), 140 * MILLISECOND);
+    script.run_for_holds(8)
+}
+
+#[test]
+fn a_node_that_takes_over_late_assigns_nothing_once_it_has_heard_its_partner() {
+    assert_passes(Cluster::NetworkPair, take_over_late);
+    assert_violates(Cluster::NetworkPair, "two owners", |script| {
+        script.disable_rule("assign_overruled");
+        take_over_late(script)
     });
 }
