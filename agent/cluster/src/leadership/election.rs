@@ -225,7 +225,7 @@ fn rank_delay(ctx: &Context<'_>) -> Nanos {
     // The lease has no record of a round trip that has grown after it.
     let recorded = ctx.state.lease_reason.filter(|delay| delay.kind == DelayKind::RoundTrip);
     let round_trip = recorded.map_or(0, |delay| delay.length).max(ctx.view.delays.measured.round_trip);
-    STEP_MIN.max(ctx.interval_ns()).max(round_trip.min(ctx.hold_ns() / 2))
+    STEP_MIN.max(ctx.interval_ns() + round_trip.min(ctx.hold_ns() / 2))
 }
 
 /// Returns the backoff after a campaign.
