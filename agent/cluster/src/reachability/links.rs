@@ -225,7 +225,7 @@ impl LinkWatch {
 
     /// Records the result of the running test, which is `None` if the interface cannot be tested.
     pub fn finish_test(&mut self, now: Instant, answers: Option<&LinkAnswers>) {
-        let Test::Running { began_in, scope, .. } = std::mem::replace(&mut self.test, Test::Due) else { return };
+        let Test::Running { began_at, began_in, scope } = std::mem::replace(&mut self.test, Test::Due) else { return };
         let target_answered = answers.and_then(|answers| answers.all.any_of(&answers.targets));
         if self.invalidates(&began_in, &scope) {
             return self.defer_verdict(target_answered);
@@ -248,7 +248,9 @@ impl LinkWatch {
         }
         self.state = state;
         if began_in == self.situation {
-            self.test = Test::Scheduled { at: now + self.interval(now) };
+            // An answer to a test that has waited for the budget may be as old as that test.
+            let is_stale = state == LinkState::Connected && now > began_at + TEST_TIME;
+            self.test = Test::Scheduled { at: if is_stale { began_at } else { now } + self.interval(now) };
         }
     }
 

@@ -173,3 +173,13 @@ fn a_target_is_lost_only_while_it_is_asked_and_silent() {
     assert_eq!(Targets::Lost.after(Some(true)), Targets::HaveAnswered);
     assert_eq!(Targets::Lost.after(None), Targets::HaveAnswered);
 }
+
+#[test]
+fn a_test_that_has_waited_for_the_budget_is_repeated_as_if_it_had_not() {
+    let mut link = LinkWatch::default();
+    link.observe(at(0), missing(Role::Node));
+    link.begin_test(at(0)).unwrap();
+    link.finish_test(at(900), Some(&answers_from(&[PEER])));
+    assert_eq!(link.state(), LinkState::Connected);
+    assert_eq!([999, 1_000].map(|now| link.begin_test(at(now)).is_some()), [false, true]);
+}
