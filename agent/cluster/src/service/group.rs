@@ -222,6 +222,8 @@ impl GroupWatch {
         if let Some(absence) = seen.absence_of(owner) {
             return absence;
         }
+        // The restart helper sends no reports, and holds the lease whether or not a start was completed.
+        let is_reloading = seen.may_be_reloading(owner) && sends_reports(seen, owner);
         let resources = match self.owners_report() {
             // Its agent may have restarted, and the restart helper then holds the lease for a closed gate.
             _ if self.awaits_report && self.stage != Stage::Starting && sends_reports(seen, owner) => {
@@ -231,10 +233,12 @@ impl GroupWatch {
             Some(received) if received.report.details.is_none() && received.report.service == ServiceState::Up => {
                 Resources::Running
             }
+            Some(received) if is_reloading && received.report.verdict() == Service::Starting => {
+                return Owner::OutOfSight;
+            }
             Some(received) => return Owner::Reports(received.report.verdict()),
+            None if is_reloading => return Owner::OutOfSight,
             None if self.stage == Stage::Starting && sends_reports(seen, owner) => Resources::Starting,
-            // The restart helper also holds the lease for a start that was never completed.
-            None if seen.may_be_reloading(owner) && sends_reports(seen, owner) => return Owner::OutOfSight,
             // Until its report arrives, an owner that holds its lease is taken to run the group.
             None => Resources::Running,
         };

@@ -208,6 +208,14 @@ fn a_restart_helpers_lease_does_not_prove_that_a_group_has_started() {
 }
 
 #[test]
+fn a_start_is_not_taken_to_last_while_the_owner_reloads() {
+    let mut arbiter = Member::new(ARBITER);
+    assert_eq!(arbiter.observe_after(0), Service::Starting);
+    arbiter.bench.peer(A).leader = None;
+    assert_eq!(arbiter.observe_after(1), Service::Unknown);
+}
+
+#[test]
 fn an_outage_is_not_counted_while_its_owner_reloads() {
     let (mut owner, mut arbiter) = (Member::new(A), Member::new(ARBITER));
     owner.local.resources = Resources::Failed;
