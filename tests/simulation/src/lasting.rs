@@ -113,7 +113,10 @@ impl World {
         let nodes = self.healthy_nodes(lasting);
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
+        let is_in_outage = lasting.last_ok.iter().any(|(served_at, _)| self.now - served_at > OUTAGE_MAX_NS / 4);
         match self.plan.random.below(3) {
+            // Each restart begins the wait of rule 15 again, so a series of them can prolong an outage without limit.
+            0 if is_in_outage && self.network_pair.is_some() => {}
             0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart)))),
             1 => {
                 self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })

@@ -1,7 +1,10 @@
 //! The named risks (docs/how-to/two-plain-machines.md), which alone excuse two owners. They are judged
 //! from the modeled network and machines, and never from what an agent believes.
 
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::{
+    ids::{MILLISECOND, Nanos},
+    schedule::rest_time,
+};
 
 use crate::{clock::Instant, pair::other, world::World};
 
@@ -15,6 +18,8 @@ const LOSS_MAX: u64 = 100;
 pub(super) struct Risks {
     /// When each node last reached the target while it got no acknowledgments.
     could_extend_at: [Option<Instant>; 2],
+    /// When each node last had the right to rest.
+    rested_at: [Option<Instant>; 2],
     excused_until: Instant,
 }
 
@@ -26,8 +31,11 @@ impl World {
             self.network.connects(1, 2) && self.network.connects(2, 1) && self.network.conditions.loss <= LOSS_MAX;
         let passes_beacons = self.passes_arp() && !pair.drops_beacons;
         let is_connected = [0, 1].map(|at| self.reaches_target(at));
-        let lacks_acknowledgments = [0, 1].map(|at| self.lacks_acknowledgments(at));
+        let may_rest = [0, 1].map(|at| self.machines[at].kernel.as_ref().is_some_and(|it| it.control.rest > 0));
+        let rested_at = [0, 1].map(|at| if may_rest[at] { Some(self.now) } else { pair.risks.rested_at[at] });
+        let lacks_acknowledgments = [0, 1].map(|at| self.lacks_acknowledgments(at, rested_at[at]));
         let Some(risks) = self.network_pair.as_mut().map(|pair| &mut pair.risks) else { return };
+        risks.rested_at = rested_at;
 
         let mut is_at_risk = is_connected == [true; 2] && !passes_heartbeats && !passes_beacons;
         for (at, could_extend_at) in risks.could_extend_at.iter_mut().enumerate() {
@@ -42,11 +50,14 @@ impl World {
         }
     }
 
-    /// Whether two acknowledgments in a row have failed to reach a machine.
-    fn lacks_acknowledgments(&self, position: usize) -> bool {
+    /// Whether two acknowledgments in a row have failed to reach a machine. None is due during a rest.
+    fn lacks_acknowledgments(&self, position: usize, rested_at: Option<Instant>) -> bool {
         let machine = &self.machines[position];
         let Some(kernel) = &machine.kernel else { return false };
-        machine.local(self.now) >= kernel.newest_acknowledged(other(machine.id)) + self.timing.lease_ns * 2 / 5
+        let notice = self.timing.lease_ns * 2 / 5;
+        let rest =
+            if rested_at.is_some_and(|at| self.now < at + notice) { rest_time(self.timing.interval_ns) } else { 0 };
+        machine.local(self.now) >= kernel.newest_acknowledged(other(machine.id)) + notice + rest
     }
 
     pub fn has_been_at_named_risk(&self) -> bool {

@@ -53,7 +53,7 @@ fn measure(cluster: Cluster, alternates: bool, loss: u64, loses_path: bool) -> C
 
 #[test]
 fn fewer_heartbeats_cause_neither_lapses_nor_slower_failovers() {
-    for (cluster, saving) in [(Cluster::Plain, 5.5), (Cluster::NetworkPair, 2.9)] {
+    for (cluster, saving) in [(Cluster::Plain, 5.5), (Cluster::NetworkPair, 2.8)] {
         for (loss, loses_path) in [(0, false), (0, true), (2, false), (2, true), (20, false)] {
             let [all, few] = [false, true].map(|alternates| measure(cluster, alternates, loss, loses_path));
             let context = format!("{cluster:?}, loss {loss}, dead path {loses_path}: {few:?} against {all:?}");
