@@ -74,8 +74,7 @@ pub struct Heartbeat {
     pub flags: u16,
     /// The Raft leader that the sender knows, or 0 for none.
     pub leader: u8,
-    /// The voters that the sender cannot reach. The bit index is the voter ID minus 1. The sender's own bit means
-    /// that it may rest.
+    /// The voters that the sender cannot reach, each at the bit of its ID minus 1. Its own bit means that it may rest.
     pub unreachable: u8,
     /// The incarnation and a counter, combined by [`sequence_number`].
     pub sequence: u64,
