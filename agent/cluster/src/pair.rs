@@ -44,7 +44,7 @@ mod rejoin;
 mod reunion;
 mod rivalry;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 mod turns;
 mod types;
 mod unfenced;

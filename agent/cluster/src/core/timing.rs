@@ -40,7 +40,11 @@ impl Core {
         match ctx.pair() {
             Some(pair) if !pair.uses_network() => pair.early_ns.max(timing.hold_ns()),
             // The node writes its vote, the first entry of its term, and `alone`.
-            Some(_) => crate::pair::takeover_ns(&timing) + 3 * ctx.write_ns(),
+            Some(_) => {
+                // A slow probe target makes the wait longer.
+                let measured = self.two_node.takeover_time().map_or(0, crate::time::nanos);
+                crate::pair::takeover_ns(&timing).max(measured) + 3 * ctx.write_ns()
+            }
             None => timing.hold_ns() + ctx.write_ns(),
         }
     }

@@ -25,7 +25,7 @@ pub(super) const fn at_ms(since_boot: u64) -> Instant {
     Instant::from_nanos(since_boot * MILLISECOND)
 }
 
-pub(super) fn alone(node: VoterId, other: VoterId) -> Entry {
+pub(crate) fn alone(node: VoterId, other: VoterId) -> Entry {
     Entry::TieBreaker(TieBreakerEntry::Alone { node, other, incarnation: 1, left: false, forced: false, grace: false })
 }
 
@@ -35,7 +35,7 @@ pub(super) fn bench(me: VoterId) -> Bench {
     bench_with(me, false)
 }
 
-fn bench_with(me: VoterId, uses_network: bool) -> Bench {
+pub(crate) fn bench_with(me: VoterId, uses_network: bool) -> Bench {
     let other = if me == A { B } else { A };
     let voters = vec![(A, Role::Node), (B, Role::Node)];
     let mut bench = Bench::of(Settings {

@@ -149,6 +149,10 @@ impl TwoNode {
         ctx.view.tie_breaker.mine && self.network.gives_way() && !ctx.mutated(Mutation::AssignOverruled)
     }
 
+    pub(crate) fn takeover_time(&self) -> Option<Duration> {
+        self.network_status.map(|status| status.takeover_time)
+    }
+
     pub(crate) fn has_slow_targets(&self) -> bool {
         self.network.has_slow_targets()
     }

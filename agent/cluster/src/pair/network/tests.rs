@@ -297,3 +297,13 @@ fn an_objection_counts_even_if_an_older_beacon_follows_it() {
     }
     assert!(takeover_ms(node, 70, gone).unwrap() >= 70 + 390);
 }
+
+#[test]
+fn the_promised_time_includes_the_probe_time_that_the_owner_has_declared() {
+    let mut standby = crate::pair::tests::bench_with(VoterId(2), true);
+    let terms = Terms { probe_level: 4 };
+    standby.peer(VoterId(1)).declaration = Some(Declaration { terms, ..declared(Stance::Serving) });
+    standby.settle();
+    let wait = with_margin(terms.allowance(Duration::from_nanos(standby.core.lease_ns())));
+    assert_eq!(Duration::from_nanos(standby.core.failover_time()), wait);
+}
