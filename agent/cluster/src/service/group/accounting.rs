@@ -65,7 +65,9 @@ impl GroupWatch {
         let has_missed_tenure = next.epoch > self.tenure.epoch + u64::from(next.owner.is_some());
         let has_missed_start = is_owned_elsewhere && next != self.tenure && self.evidence != Evidence::Off;
         let is_first_start = seen.core.state().awaits_first_primary(&self.id);
-        if matches!(self.ledger, Ledger::Off) && (has_missed_tenure || has_missed_start) && !is_first_start {
+        let has_missed_partner = seen.may_have_missed_partner() && !seen.holds_lease();
+        let has_missed_service = has_missed_tenure || has_missed_start || has_missed_partner;
+        if matches!(self.ledger, Ledger::Off) && has_missed_service && !is_first_start {
             // The group may have been served in the meantime, and its next start then ends an outage.
             self.ledger = Ledger::default();
         }

@@ -3,7 +3,8 @@
 use super::*;
 use crate::{
     command::GateRole,
-    entry::{Entry, VotersEntry},
+    entry::{AdminFlag, Entry, VotersEntry},
+    pair,
     service::{Downtime, Resources, Standing},
     test_bench::{A, ARBITER, B, Bench, web},
 };
@@ -209,10 +210,28 @@ fn a_restart_helpers_lease_does_not_prove_that_a_group_has_started() {
 
 #[test]
 fn a_start_is_not_taken_to_last_while_the_owner_reloads() {
-    let mut arbiter = Member::new(ARBITER);
-    assert_eq!(arbiter.observe_after(0), Service::Starting);
+    let (mut owner, mut arbiter) = (Member::restarted(A), Member::new(ARBITER));
+    owner.local.resources = Resources::Starting;
+    owner.observe_after(0);
+    assert_eq!(arbiter.hear(&owner.reports()), Service::Starting);
     arbiter.bench.peer(A).leader = None;
     assert_eq!(arbiter.observe_after(1), Service::Unknown);
+}
+
+#[test]
+fn a_start_after_a_stop_ends_an_outage_if_the_partner_may_have_served_in_between() {
+    let mut node = Member { bench: pair::tests::bench_with(B, true), ..Member::restarted(B) };
+    let stopped = |on| Entry::AdminFlag { what: AdminFlag::Stopped(web()), on };
+    node.bench.apply_all(&[pair::tests::alone(B, A), stopped(true)]);
+    assert_eq!(node.observe_after(1), Service::Stopped);
+    node.bench.view.lease_end = 0;
+    node.bench.apply(&stopped(false));
+    assert_eq!([node.observe_after(1), node.observe_after(10)], [Service::Down; 2]);
+    node.bench.view.lease_end = Nanos::MAX;
+    let epoch = node.bench.core.state().groups[&web()].epoch;
+    node.bench.apply(&Entry::Assign { group: web(), epoch, to: B, cause: Cause::Unreachable });
+    assert_eq!(node.observe_after(1), Service::Serving);
+    assert!(matches!(node.downtimes()[..], [Downtime::Unknown { .. }]));
 }
 
 #[test]
