@@ -102,7 +102,10 @@ impl Schedule {
     /// Returns the time until the next tick. That tick can be half an interval late, and must precede `expiry`, the
     /// first end of a hold.
     pub fn pause(&self, now: Nanos, interval: Nanos, expiry: Nanos) -> Nanos {
-        if now < self.calm_from {
+        // After a rest, a late acknowledgment looks like a prompt one. One rest per second is therefore left out.
+        let is_sample =
+            (now - self.calm_from.min(now)) % ALERT_TIME >= ALERT_TIME.saturating_sub(ROUND_INTERVALS * interval);
+        if now < self.calm_from || is_sample {
             return interval;
         }
         (expiry.saturating_sub(now + interval / 2 + 1) / interval).clamp(1, ROUND_INTERVALS) * interval
@@ -191,7 +194,8 @@ mod tests {
         assert_eq!([run(tick(21), true), run(tick(25), true)], [(2, [4, 3, 1]); 2]);
         assert_eq!([run(Tick { has_news: true, ..tick(30) }, true).1, run(tick(49), true).1], [[1, 1, 1]; 2]);
         assert_eq!(run(tick(50), true).1, [4, 3, 1]);
-        assert_eq!([run(tick(90), false).1, run(tick(189), true).1], [[1, 1, 1]; 2]);
+        assert_eq!([145, 146, 149, 150].map(|it| run(tick(it), true).1[0]), [4, 1, 1, 4]);
+        assert_eq!([run(tick(190), false).1, run(tick(289), true).1], [[1, 1, 1]; 2]);
     }
 
     #[test]
