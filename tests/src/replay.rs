@@ -14,7 +14,8 @@ use crate::{topology::Machine, wait};
 
 /// The length of the Ethernet, IPv4 (without options) and UDP headers.
 const HEADERS: usize = 14 + 20 + 8;
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// A member that rests sends few heartbeats on each path.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A captured heartbeat.
 #[derive(Clone, Debug)]

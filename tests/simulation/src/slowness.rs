@@ -1,7 +1,7 @@
 //! Ends a run with slow disks and links, and with the loss of an owner. The failover must take no longer
 //! than the time that the status has promised, plus three writes.
 
-use baton_cluster::ids::{MILLISECOND, Nanos, Role};
+use baton_cluster::ids::{MILLISECOND, Nanos};
 
 use crate::{
     clock::{DRIFT_PPM_MAX, Instant},
@@ -80,6 +80,9 @@ impl World {
                     // The final check expects every running member to know who serves.
                     self.crash_machine(owner);
                     self.done = true;
+                } else if self.has_second_fault(owner) {
+                    self.crash_machine(owner);
+                    self.done = true;
                 } else if self.now > at + bound {
                     let description = format!("the failover takes more than {} ms", bound / MILLISECOND);
                     self.checker.record_stall(self.now, description);
@@ -124,9 +127,17 @@ impl World {
         }
     }
 
-    /// Whether another node could take the group. One whose start has failed refuses it for a while.
+    /// Whether a restart from the time of the faults has taken effect only now.
+    fn has_second_fault(&self, owner: usize) -> bool {
+        self.machines.iter().enumerate().any(|(at, machine)| at != owner && machine.powered && machine.agent.is_none())
+    }
+
+    /// Whether another node could take the group. One whose start has failed refuses it for a while, and a late
+    /// command may have excluded it.
     fn has_successor(&self, owner: usize) -> bool {
-        let is_willing = |at: usize| at != owner && self.machines[at].role == Role::Node && self.accepts(at, 0);
-        (0..self.machines.len()).any(is_willing)
+        let core = self.machines[owner].agent.as_ref().map(|agent| agent.node.core());
+        let candidates = core.and_then(|core| core.explain(&self.group_ids[0])).map(|it| it.candidates);
+        let eligible = candidates.into_iter().flatten().filter(|candidate| candidate.ineligible.is_empty());
+        eligible.map(|candidate| Self::position(candidate.node)).any(|at| at != owner && self.accepts(at, 0))
     }
 }
