@@ -164,6 +164,9 @@ impl NetworkTieBreaker {
                     if beacon.stance >= Some(Stance::Serving) {
                         self.watch.on_opposition();
                     }
+                    if beacon.stance == Some(Stance::Alone) {
+                        self.watch.on_partner_alone(at);
+                    }
                 }
                 NetworkEvent::Stored(record) => self.is_waiver_on_disk = record.has_waived,
             }

@@ -396,3 +396,13 @@ fn a_node_does_not_form_a_pair_with_one_that_is_alone_too() {
         assert_eq!(is_back(&bench.core.context(bench.now), A), !is_alone);
     }
 }
+
+#[test]
+fn an_agent_that_has_not_applied_its_log_gets_no_extension_from_a_partner_that_seems_to_start() {
+    let mut bench = Bench::of(bench_with(A, true).core.settings().clone());
+    bench.peer(B).lease_basis = bench.now;
+    bench.pass_ms(10);
+    bench.settle();
+    let limit = bench.core.lease_limit().unwrap();
+    assert!(limit.extended_until <= bench.now, "{limit:?}");
+}

@@ -62,9 +62,11 @@ impl OwnLease {
         (at.owns_groups || at.is_alone) && self.objected_since.is_none_or(|since| at.acknowledged > since)
     }
 
-    /// After a lapse, an answer extends nothing, because the partner may have taken over.
+    /// After a lapse, an answer extends nothing, because the partner may have taken over. Nor does one whose request
+    /// has preceded the loss, in which this node may have been cut off.
     pub fn on_answer(&mut self, at: &Situation, sent: Instant) {
-        if self.is_held(at) {
+        let follows_loss = at.acknowledged == 0 || sent >= at.instant_of(at.acknowledged) + notice(at.lease);
+        if self.is_held(at) && follows_loss {
             self.resume(at, sent);
         }
     }

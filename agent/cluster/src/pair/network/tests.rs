@@ -307,3 +307,27 @@ fn the_promised_time_includes_the_probe_time_that_the_owner_has_declared() {
     let wait = with_margin(terms.allowance(Duration::from_nanos(standby.core.lease_ns())));
     assert_eq!(Duration::from_nanos(standby.core.failover_time()), wait);
 }
+
+#[test]
+fn a_heartbeat_that_was_held_up_does_not_erase_the_news_of_a_takeover() {
+    let mut node = usual();
+    for stance in [Stance::Alone, Stance::Idle] {
+        let beacon = Beacon { stance: Some(stance), is_reply: false, merit: None };
+        node.on_event(NetworkEvent::Beacon { beacon, covers_all_networks: true });
+    }
+    step(&mut node, &Situation { owns_groups: true, ..paired(LOST_MS) });
+    assert!(takeover_ms(node, 66, |ms| Situation { owns_groups: true, ..gone(ms) }).unwrap() >= 66 + 390);
+}
+
+#[test]
+fn only_a_request_that_follows_the_loss_extends_the_lease() {
+    for (sent_ms, is_extended) in [(LOST_MS - 5, false), (LOST_MS + 21, true)] {
+        let mut node = usual();
+        step(&mut node, &paired(LOST_MS - 1_000));
+        node.events.clear();
+        node.on_event(NetworkEvent::TargetAnswered { sent: at_ms(sent_ms), by_ping: true });
+        let at = Situation { now: at_ms(LOST_MS + 40), boot_time: (LOST_MS + 40) * MILLISECOND, ..paired(LOST_MS) };
+        let limit = node.step(&at).limit.until(at.acknowledged, false);
+        assert_eq!(limit > (LOST_MS + 100) * MILLISECOND, is_extended);
+    }
+}

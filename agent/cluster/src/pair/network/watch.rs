@@ -29,6 +29,8 @@ pub(super) struct PartnerWatch {
     /// No wait ends before this instant, because this node may just have missed an objection.
     listens_until: Instant,
     observed_at: Instant,
+    /// When a beacon last said that the partner is alone. Its heartbeats may be older, until it acknowledges again.
+    alone_heard_at: Option<Nanos>,
     vips_asked_at: Instant,
     vip_answer: Option<(Responder, Instant)>,
 }
@@ -78,6 +80,8 @@ impl PartnerWatch {
         };
         // The partner may have come and gone between two steps.
         if self.loss.is_none_or(|loss| is_silent && loss.last_seen != at.last_seen) {
+            let may_extend = assurance.may_extend || self.alone_heard_at.is_some_and(|heard| at.acknowledged <= heard);
+            let assurance = Assurance { may_extend, ..assurance };
             self.loss =
                 Some(Loss { last_seen: at.last_seen, at: at.instant_of(at.last_seen) + at.clock_gain, assurance });
             self.wait = None;
@@ -139,6 +143,10 @@ impl PartnerWatch {
         if let Some(loss) = &mut self.loss {
             loss.assurance.may_extend = true;
         }
+    }
+
+    pub fn on_partner_alone(&mut self, at: &Situation) {
+        self.alone_heard_at = Some(at.boot_time);
     }
 
     /// Returns whether the partner must now be asked for a beacon.

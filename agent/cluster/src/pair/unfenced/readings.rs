@@ -159,7 +159,12 @@ fn partner(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration) 
         return Partner::Gone { is_silent: is_silent(ctx, other), assurance: assurance(ctx, other, peer, lease) };
     }
     let has_started = peer.leader.is_some() && ctx.state.incarnation(other) == Some(peer.incarnation);
-    if has_started || peer.cannot_reach_me || peer.is_alone { Partner::Present } else { Partner::Starting }
+    // Before its own barrier, this node's state may not show the partner's.
+    if has_started || !ctx.started() || peer.cannot_reach_me || peer.is_alone {
+        Partner::Present
+    } else {
+        Partner::Starting
+    }
 }
 
 fn assurance(ctx: &Context<'_>, other: VoterId, peer: &PeerView, lease: Duration) -> Assurance {
