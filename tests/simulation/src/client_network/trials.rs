@@ -99,7 +99,7 @@ impl World {
                     self.checker.statistics.silent_owners_left += 1;
                 }
                 self.client_network.trials.last_served[slot] = Service::new(Some(server), self.now);
-            } else if self.checker.newest().is_some_and(|state| state.must_stop(&self.group_ids[slot])) {
+            } else if self.checker.newest().is_some_and(|state| state.stay_reason(&self.group_ids[slot]).is_some()) {
                 // A command from the time of the faults may still be committed.
                 self.client_network.trials.last_served[slot] = Service::new(None, self.now);
             } else if last.by.is_some_and(|before| self.client_reaches(before)) && !last.is_misplaced {
