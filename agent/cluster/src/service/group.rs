@@ -205,8 +205,12 @@ impl GroupWatch {
         }
         // The target of a lossless move has been serving what the previous owner forwards to it.
         let is_taking_over = self.stage == Stage::TakingOver;
+        // A target that has restarted drops what a diverted gate forwards to it.
+        let movement = seen.core.state().groups.get(&self.id).and_then(|group| group.movement);
+        let has_lost_target = matches!(local.gate, GateRole::Drain { .. })
+            && movement.is_some_and(|it| seen.peer(it.to).incarnation > it.to_incarnation);
         Owner::Observed(OwnerFacts {
-            is_gate_open: local.gate != GateRole::Closed,
+            is_gate_open: local.gate != GateRole::Closed && !has_lost_target,
             resources: match local.resources {
                 Resources::Starting if is_taking_over => Resources::Running,
                 resources => resources,

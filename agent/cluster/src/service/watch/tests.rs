@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     command::GateRole,
-    entry::{AdminFlag, Entry, VotersEntry},
+    entry::{AdminFlag, Entry, MoveReason, VotersEntry},
     pair,
     service::{Downtime, Resources, Standing},
     test_bench::{A, ARBITER, B, Bench, web},
@@ -232,6 +232,17 @@ fn a_start_after_a_stop_ends_an_outage_if_the_partner_may_have_served_in_between
     node.bench.apply(&Entry::Assign { group: web(), epoch, to: B, cause: Cause::Unreachable });
     assert_eq!(node.observe_after(1), Service::Serving);
     assert!(matches!(node.downtimes()[..], [Downtime::Unknown { .. }]));
+}
+
+#[test]
+fn an_owner_that_forwards_to_a_restarted_target_does_not_serve() {
+    let mut owner = Member::new(A);
+    let reason = MoveReason::Requested;
+    owner.bench.apply(&Entry::Prepare { group: web(), epoch: 1, to: B, to_incarnation: 1, reason, forced: false });
+    owner.local.gate = GateRole::Drain { to: B };
+    assert_eq!(owner.observe_after(1), Service::Serving);
+    owner.bench.peer(B).incarnation = 2;
+    assert_eq!(owner.observe_after(1), Service::Down);
 }
 
 #[test]
