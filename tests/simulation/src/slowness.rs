@@ -69,9 +69,9 @@ impl World {
                 let conditions = &mut self.network.conditions;
                 conditions.delay_min = conditions.delay_min.max(trial.link_ns * step.min(RAMP_STEPS) / RAMP_STEPS);
                 conditions.delay_max = conditions.delay_max.max(conditions.delay_min + 1);
-                return self
-                    .queue
-                    .push(self.now + if trial.link_ns > 0 { 6 * CHECK_INTERVAL } else { 0 }, Event::SlowTrial);
+                // Even fast links need a second, in which the messages that the faults have held up arrive.
+                let pause = if trial.link_ns > 0 { 6 * CHECK_INTERVAL } else { CHECK_INTERVAL / 2 };
+                return self.queue.push(self.now + pause, Event::SlowTrial);
             }
             Stage::NotBegun | Stage::SlowingDown { .. } => self.slow_down_disks_and_lose_owner(),
             Stage::OwnerLost { owner, at, bound } => {
