@@ -21,7 +21,7 @@ pub use self::{
     caretaker::Caretaker,
     messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
 };
-use crate::time::Instant;
+use crate::{ids::Nanos, time::Instant};
 pub(super) use baton_protocol::pair::{Assurance, Terms};
 pub use baton_protocol::pair::{
     Declaration, LeaseLimit, Merit, Stance, acknowledgment_due, takeover_ns, takeover_time,
@@ -290,9 +290,9 @@ impl NetworkTieBreaker {
         self.targets.are_slow()
     }
 
-    /// Whether the partner has precedence. This node may still hold the rest of a lease.
-    pub const fn gives_way(&self) -> bool {
-        self.precedence.must_stop_serving()
+    /// Whether the partner has precedence, or may have it. This node may still hold the rest of a lease.
+    pub fn gives_way(&self, boot_time: Nanos) -> bool {
+        self.precedence.must_stop_serving() || self.watch.has_just_heard_rival(boot_time)
     }
 
     pub const fn is_partner_off(&self) -> bool {

@@ -146,7 +146,7 @@ impl TwoNode {
 
     /// Whether this node has taken over, although its partner has precedence and may be serving.
     pub(crate) fn is_overruled(&self, ctx: &Context<'_>) -> bool {
-        ctx.view.tie_breaker.mine && self.network.gives_way() && !ctx.mutated(Mutation::AssignOverruled)
+        ctx.view.tie_breaker.mine && self.network.gives_way(ctx.now) && !ctx.mutated(Mutation::AssignOverruled)
     }
 
     pub(crate) fn takeover_time(&self) -> Option<Duration> {

@@ -10,10 +10,14 @@
 use std::time::Duration;
 
 use super::{
-    ANSWER_GAP_MAX, Assurance, EXTENSION, NetworkCommand, OLD_PROBE_TIME, Partner, Records, Responder, Situation,
-    Terms, notice, objection_time, with_margin,
+    ANSWER_GAP_MAX, Assurance, EXTENSION, NetworkCommand, OBJECTION_TIME, OLD_PROBE_TIME, Partner, Records, Responder,
+    Situation, Terms, notice, objection_time, with_margin,
 };
-use crate::{ids::Nanos, reachability::prober::ROUNDS, time::Instant};
+use crate::{
+    ids::Nanos,
+    reachability::prober::ROUNDS,
+    time::{Instant, nanos},
+};
 
 /// The time between requests for the VIPs while this node waits.
 const VIP_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,6 +151,11 @@ impl PartnerWatch {
 
     pub fn on_partner_alone(&mut self, at: &Situation) {
         self.alone_heard_at = Some(at.boot_time);
+    }
+
+    /// An older beacon may follow that of a partner that is alone, which repeats its claim within this time.
+    pub fn has_just_heard_rival(&self, boot_time: Nanos) -> bool {
+        self.alone_heard_at.is_some_and(|heard| boot_time < heard + nanos(OBJECTION_TIME / 3))
     }
 
     /// Returns whether the partner must now be asked for a beacon.
