@@ -174,7 +174,7 @@ mutations! {
     plain_exchange: 3 voters, 3000 seeds from 1;
     heartbeat_claims_applied: 3 voters, 2000 seeds from 1;
     helper_claims_newest: 3 voters, 300 seeds from 1;
-    orphan_keeps_gates: 3 voters, 300 seeds from 1;
+    orphan_keeps_gates: 3 voters, 1500 seeds from 300;
     skip_settled: 3 voters, 2500 seeds from 1;
     skip_change_conclusion: 3 voters, 6000 seeds from 8350;
     shorten_at_once: 3 voters, 500 seeds from 1;
