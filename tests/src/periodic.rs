@@ -1,6 +1,7 @@
 //! Faults that repeat until they are dropped: a process that stalls regularly, and a slow disk.
 
 use std::{
+    fs,
     path::PathBuf,
     sync::mpsc::{RecvTimeoutError, Sender, channel},
     thread::{self, JoinHandle},
@@ -11,6 +12,9 @@ use anyhow::{Context as _, Result};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{disk::FrozenFilesystem, realtime};
+
+/// Enough to verify the largest program twice.
+const VERIFIER_TIME: Duration = Duration::from_secs(1);
 
 /// A fault that occurs once in every period.
 #[derive(Debug)]
@@ -42,7 +46,12 @@ impl Periodic {
             // A process that has been fenced needs no more stalls.
             if kill_process(pid, Signal::STOP).is_ok() {
                 thread::sleep(length);
+                let was_verifying = is_in_bpf_call(pid);
                 kill_process(pid, Signal::CONT).ok();
+                // Unlike a hypervisor, a signal makes the BPF verifier start again, so it might never finish.
+                if was_verifying {
+                    thread::sleep(VERIFIER_TIME);
+                }
             }
         }))
     }
@@ -54,6 +63,11 @@ impl Periodic {
             Err(error) => eprintln!("baton-lab: {error:#}"),
         })
     }
+}
+
+fn is_in_bpf_call(stopped: Pid) -> bool {
+    let call = fs::read_to_string(format!("/proc/{}/syscall", stopped.as_raw_nonzero())).unwrap_or_default();
+    call.split(' ').next().and_then(|number| number.parse().ok()) == Some(libc::SYS_bpf)
 }
 
 impl Drop for Periodic {
