@@ -33,7 +33,8 @@ pub(crate) fn proposal(ctx: &Context<'_>, limits: Limits) -> Option<Choice> {
     let needed = covering(ctx, limits, [interruptions.get(1), spells.get(1)]);
     let is_from_configuration = ctx.state.lease_reason.is_none() || current > limits.ceiling;
     let is_too_short = needed.lease_ns >= (current + current / 8).min(limits.ceiling);
-    if needed.lease_ns == current {
+    let lacks_reason = ctx.state.lease_reason.is_none() && needed.reason.is_some();
+    if needed.lease_ns == current && !lacks_reason {
         return None;
     }
     if is_from_configuration || is_too_short {

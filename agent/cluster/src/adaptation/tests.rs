@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     command::Command,
-    entry::Entry,
+    entry::{Entry, VotersEntry},
     ids::{MILLISECOND, Nanos},
     pair::takeover_time,
     settings::Settings,
@@ -89,6 +89,17 @@ fn the_lease_grows_at_the_second_interruption_and_shrinks_slowly() {
     assert_eq!(cluster.lease_after(590), 200);
     assert_eq!([20, 60, 60, 60, 60].map(|seconds| cluster.lease_after(seconds)), [150, 110, 80, 60, 50]);
     assert_eq!(cluster.bench.core.state().lease_reason, None);
+}
+
+#[test]
+fn a_formerly_configured_lease_that_the_delays_need_gets_their_reason() {
+    let mut cluster = Cluster::new(Timing::ADAPTIVE);
+    assert_eq!([130, 130].map(|ms| cluster.interrupt(ms)), [50, 200]);
+    let last = cluster.bench.core.state().change.index;
+    cluster.bench.apply(&Entry::Voters { last, what: VotersEntry::Lease(200 * MS), reason: None });
+    assert_eq!(cluster.bench.core.state().lease_reason, None);
+    assert_eq!(cluster.lease_after(2), 200);
+    assert_eq!(cluster.bench.core.state().lease_reason.map(|delay| delay.node), Some(A));
 }
 
 #[test]
