@@ -39,7 +39,7 @@ mod refusal;
 mod release;
 mod storage;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use super::reachability::Reachability;
 use local::{Actions, LocalGroup, Stage};

@@ -241,7 +241,7 @@ fn a_node_that_may_not_run_a_group_releases_it() {
     assert_eq!(group_commands(commands), [Command::SetGateIndex(5)]);
 }
 
-fn prepared(steers: bool) -> [Entry; 2] {
+pub(crate) fn prepared(steers: bool) -> [Entry; 2] {
     [
         Entry::Prepare {
             group: web(),
@@ -255,7 +255,7 @@ fn prepared(steers: bool) -> [Entry; 2] {
     ]
 }
 
-fn diverted(steers: bool) -> Entry {
+pub(crate) fn diverted(steers: bool) -> Entry {
     Entry::Diverted { group: web(), epoch: 1, movement: 6, from_incarnation: 1, steers }
 }
 

@@ -221,8 +221,11 @@ impl GroupWatch {
         let outage = self.ledger.resume(self.tenure.epoch, at, seen.precision())?;
         match self.stage {
             Stage::Adopting(_) => None,
-            Stage::TakingOver => Some(Outage { downtime: self.downtime_of_lossless_move(seen), ..outage }),
-            Stage::Inherited | Stage::Starting | Stage::Established => Some(outage),
+            // The previous owner also forwards packets for a group that it has not been running.
+            Stage::TakingOver if outage.previous_epoch.is_some() => {
+                Some(Outage { downtime: self.downtime_of_lossless_move(seen), ..outage })
+            }
+            Stage::TakingOver | Stage::Inherited | Stage::Starting | Stage::Established => Some(outage),
         }
     }
 
