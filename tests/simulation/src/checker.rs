@@ -163,7 +163,10 @@ impl Checker {
         self.has_split = true;
         self.applied.remove(&who);
         let kept = self.applied.get(&partner);
-        self.entries.retain(|(index, _), _| *index <= last);
+        // The machine has lost its term too, so it may fill the places of its discarded entries again.
+        let is_discarded =
+            |index: &Index, term: &u64| kept.and_then(|terms| terms.get(index)).is_some_and(|kept| kept != term);
+        self.entries.retain(|(index, term), _| *index <= last && !is_discarded(index, term));
         self.states.retain(|((index, term), _)| kept.and_then(|terms| terms.get(index)) == Some(term));
     }
 
