@@ -27,7 +27,7 @@ const SLOWER_NS_MIN: Nanos = MILLISECOND / 2;
 struct Sample {
     /// The peer's heartbeats that did not arrive.
     lost: u64,
-    /// The peer's heartbeats, including the lost ones. This member has sent a multiple of that on each link.
+    /// The peer's heartbeats, including the lost ones.
     all: u64,
     /// This member's heartbeats that the peer acknowledged.
     acknowledged: u64,
@@ -47,19 +47,12 @@ impl Sample {
         }
     }
 
-    /// Returns the acknowledgments for 1,000 of the peer's heartbeats. They differ on all links alike if the peer
-    /// refuses to acknowledge, or if one of the two members rests.
-    fn acknowledged_permille(&self) -> u64 {
-        self.acknowledged * 1_000 / self.all.max(1)
-    }
-
-    /// Returns the loss in the worse direction, in permille. `best` is the acknowledged share on
-    /// the best link to the same voter. Steered packets are exposed to outgoing loss, which only
-    /// missing acknowledgments reveal.
+    /// Returns the loss in the worse direction, in permille. Steered packets are exposed to outgoing loss, which only
+    /// missing acknowledgments reveal. `best` is their number on the best link to the same voter, because all links
+    /// have fewer if the peer refuses to acknowledge, or if this member rests.
     fn loss(&self, best: u64) -> u64 {
-        let unacknowledged = (best - self.acknowledged_permille().min(best)) * 1_000 / best.max(1);
-        let few = |permille: u64| permille * self.all < LOST_MIN * 1_000;
-        [self.lost * 1_000 / self.all.max(1), unacknowledged].into_iter().filter(|p| !few(*p)).max().unwrap_or(0)
+        let share = |lost: u64, all: u64| if lost < LOST_MIN { 0 } else { lost * 1_000 / all };
+        share(self.lost, self.all).max(share(best - self.acknowledged, best))
     }
 }
 
@@ -138,7 +131,7 @@ impl Peer {
     fn evaluate(&mut self) {
         let samples: Vec<Sample> = self.links.iter().filter_map(|link| link.last).collect();
         let best_ns = samples.iter().filter_map(|sample| sample.rtt_ns).min().unwrap_or(0);
-        let best_acknowledged = samples.iter().map(Sample::acknowledged_permille).max().unwrap_or(0);
+        let best_acknowledged = samples.iter().map(|sample| sample.acknowledged).max().unwrap_or(0);
         for link in &mut self.links {
             let before = link.fault.take();
             let Some(sample) = link.last else { continue };
@@ -265,6 +258,7 @@ mod tests {
         };
         assert_eq!(unacknowledged(&mut fixture, [100, 0]), [Some(Fault::Lossy(200)), None]);
         assert_eq!(unacknowledged(&mut fixture, [1, 0]), [None, None], "one acknowledgment may be in flight");
+        assert_eq!(unacknowledged(&mut fixture, [431, 430]), [None, None], "also among the few of a resting member");
         // A peer that has made a promise acknowledges nothing on any link.
         assert_eq!(unacknowledged(&mut fixture, [500, 500]), [None, None]);
     }
@@ -294,7 +288,7 @@ mod tests {
         assert_eq!(fixture.sample(&[(40, 10, 17), (50, 0, 17)]), [None, None]);
         assert_eq!(
             fixture.sample(&[(60, 0, 17), (60, 0, 17)]),
-            [Some(Fault::Lossy(91)), None],
+            [Some(Fault::Lossy(90)), None],
             "small samples accumulate"
         );
         fixture.update(0b10);
