@@ -18,6 +18,7 @@ pub mod secrets;
 pub mod signal_guard;
 pub mod supervisor;
 pub mod tasks;
+pub mod timer;
 pub mod transient;
 pub mod trusted;
 pub mod url;

@@ -1,23 +1,35 @@
-//! A one-shot timer on `CLOCK_BOOTTIME` with nanosecond resolution. Tokio's timers have a
-//! resolution of one millisecond, which is a quarter of the shortest lease.
+//! A one-shot timer on `CLOCK_BOOTTIME` with nanosecond resolution. Tokio's timers have a resolution of one
+//! millisecond, which is a quarter of the shortest lease, and wake their thread twice for a distant deadline.
 
-use std::{io, os::fd::OwnedFd};
+use std::{io, os::fd::OwnedFd, time::Duration};
 
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 use tokio::io::unix::AsyncFd;
 
-use baton_cluster::ids::Nanos;
-use baton_host::descriptors::readable;
+use crate::{clock, descriptors::readable};
+use baton_types::ids::Nanos;
 
-/// `CLOCK_BOOTTIME`, as the event loop's clock.
-pub struct BootClock;
+/// Tokio wakes its thread only once for a deadline that is nearer than this.
+const NEAR: Duration = Duration::from_millis(64);
 
-impl baton_node::io::Clock for BootClock {
-    fn now(&self) -> Nanos {
-        baton_host::clock::now()
+/// Sleeps with a single wake-up. This is for the periodic work of an idle agent.
+pub async fn sleep_until(due: Nanos) {
+    let left = || Duration::from_nanos(due.saturating_sub(clock::now()));
+    if left() >= NEAR
+        && let Ok(timer) = Timer::new()
+        && timer.arm(Some(due)).is_ok()
+        && timer.fired().await.is_ok()
+    {
+        return;
     }
+    tokio::time::sleep(left()).await;
+}
+
+/// Like [`sleep_until`], for a duration.
+pub fn sleep(duration: Duration) -> impl Future<Output = ()> {
+    sleep_until(clock::now().saturating_add(Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)))
 }
 
 #[derive(Debug)]
@@ -68,7 +80,6 @@ pub async fn drain(fd: &AsyncFd<OwnedFd>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use baton_host::clock;
 
     #[tokio::test(flavor = "current_thread")]
     async fn fires_after_the_deadline_and_immediately_for_a_past_one() {
@@ -79,6 +90,15 @@ mod tests {
         assert!(clock::now() >= due);
         timer.arm(Some(0)).unwrap();
         timer.fired().await.unwrap();
+    }
+
+    #[tokio::test(flavor = "current_thread")]
+    async fn near_and_distant_sleeps_last_their_time() {
+        for duration in [NEAR / 8, NEAR * 2] {
+            let began = std::time::Instant::now();
+            sleep(duration).await;
+            assert!(began.elapsed() >= duration);
+        }
     }
 
     #[tokio::test(flavor = "current_thread")]

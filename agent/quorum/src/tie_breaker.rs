@@ -11,7 +11,7 @@ use std::sync::{
 
 use openraft::EntryPayload;
 use tokio::{
-    sync::{RwLock, RwLockReadGuard},
+    sync::{Notify, RwLock, RwLockReadGuard},
     time::{Duration, timeout},
 };
 
@@ -27,6 +27,9 @@ const TAKE_TIMEOUT: Duration = Duration::from_millis(800);
 
 /// The core proposes `alone` as soon as this node leads. Raft repeats its request after this time.
 const ALONE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An append waits this long for the vote to be taken, which is less than the backstop of Raft's requests.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The reason why the tie-breaker vote could not be taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -61,6 +64,8 @@ pub(super) struct TieBreaker {
     /// has may end at a time when it was alone.
     is_copying: AtomicBool,
     may_split: bool,
+    /// Wakes the appends that wait for the vote.
+    taken: Notify,
 }
 
 impl TieBreaker {
@@ -75,6 +80,7 @@ impl TieBreaker {
             is_contradicted: AtomicBool::new(false),
             is_copying: AtomicBool::new(false),
             may_split,
+            taken: Notify::new(),
         })
     }
 
@@ -181,6 +187,13 @@ impl TieBreaker {
     /// Like [`Self::responds`], for an append. Without a fence, nothing is committed before `alone` is on
     /// disk: after a crash, that entry is how this node knows that its log may differ from its partner's.
     pub async fn accepts_entries(&self, upto: Option<u64>) -> bool {
+        // Raft would repeat a refused request at short intervals for as long as both nodes are well.
+        tokio::select! {
+            biased;
+            () = self.taken.notified() => {}
+            () = self.log.wait_until(|| self.is_held()) => {}
+            () = baton_host::timer::sleep(IDLE_TIMEOUT) => {}
+        }
         if !self.may_split {
             return self.responds(upto).await;
         }
@@ -224,6 +237,7 @@ impl TieBreaker {
         if pair.partner(self.me) != Some(other) {
             return Err(TieBreakerError::NotAPair);
         }
+        self.taken.notify_waiters();
         // The partner has failed during the copy, so this node continues with what it has.
         if self.is_copying.swap(false, Relaxed) && self.is_alone_in(&pair) {
             return Ok(());

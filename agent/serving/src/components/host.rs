@@ -13,7 +13,7 @@ use crate::{
         rejected_traffic::{self, RejectedTraffic},
         scores::Scores,
     },
-    node::{NodeHandle, Snapshot, timer::Timer},
+    node::{NodeHandle, Snapshot},
     reachability::{Assessor, Conflicts, NeighborListener, examine, probe_vips, read_traffic},
     recovery::ConnectionRecovery,
     requests::{resource_requests::ResourceRequests, run_queries::RunQueries},
@@ -23,7 +23,7 @@ use baton_cluster::{
     ids::{GroupId, Nanos},
     service::Service,
 };
-use baton_host::{clock, tasks, workers};
+use baton_host::{clock, tasks, timer::Timer, workers};
 use baton_kernel::Enforcement;
 use baton_node::Input;
 use baton_telemetry::{recorder::Recorder, run::GroupRun};
@@ -102,7 +102,6 @@ pub fn spawn(
     subscribers: watch::Sender<Option<Arc<Snapshot>>>,
 ) -> io::Result<mpsc::Sender<Update>> {
     let runtime = workers::runtime()?;
-    // A timer of Tokio wakes the thread twice for a deadline that is more than 64 ms away.
     let timer = {
         let _context = runtime.enter();
         Timer::new()?

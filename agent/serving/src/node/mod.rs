@@ -14,7 +14,6 @@ mod rejected_start;
 pub mod settings;
 mod snapshot;
 mod supervisor;
-pub(crate) mod timer;
 mod transport;
 
 use std::{
@@ -37,12 +36,7 @@ use tokio::{
 use tracing::{info, warn};
 
 use self::{
-    datapath::KernelDatapath,
-    dispatcher::Dispatcher,
-    log::RaftLog,
-    supervisor::Supervisor,
-    timer::{BootClock, Timer},
-    transport::ChannelTransport,
+    datapath::KernelDatapath, dispatcher::Dispatcher, log::RaftLog, supervisor::Supervisor, transport::ChannelTransport,
 };
 pub use self::{
     datapath::peer_view,
@@ -70,7 +64,12 @@ use baton_cluster::{
     pair::REJOIN,
     time::Instant,
 };
-use baton_host::{clock, descriptors, realtime, tasks::spawn_local, workers};
+use baton_host::{
+    clock, descriptors, realtime,
+    tasks::spawn_local,
+    timer::{self, Timer},
+    workers,
+};
 use baton_kernel::{Kernel, interfaces::Interfaces};
 use baton_node::{
     Exit, Input, Node, Turn, Wait,
@@ -80,6 +79,15 @@ use baton_quorum::{Formation, incarnation};
 use baton_resources::fencing::{device::PowerControl, watchdog::Watchdog};
 use baton_restart_helper::HelperConnection;
 use baton_telemetry::recorder::Recorder;
+
+/// `CLOCK_BOOTTIME`, as the event loop's clock.
+struct BootClock;
+
+impl baton_node::io::Clock for BootClock {
+    fn now(&self) -> u64 {
+        clock::now()
+    }
+}
 
 /// The event loop's environment in the agent.
 struct Linux;
