@@ -13,11 +13,15 @@ use std::{
     time::Duration,
 };
 
-use rustix::fs::{Mode, OFlags};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    fs::{Mode, OFlags},
+};
 use socket2::{Domain, SockAddr, Socket, Type};
 
 /// How long HAProxy may be silent. A long response can take any time, as long as it keeps arriving.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const SHORT_RESPONSE_TIME: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 /// Enough for a map with ten million entries.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
 
@@ -132,6 +136,8 @@ impl Client {
         stream.write_all(request.as_bytes()).map_err(no_response)?;
         // After the shutdown, HAProxy responds to what it has received and closes the connection.
         stream.shutdown(Shutdown::Write).map_err(no_response)?;
+        // A short response and its end then cost one wake-up. After an error, the read waits instead.
+        poll(&mut [PollFd::new(&stream, PollFlags::RDHUP)], Some(&SHORT_RESPONSE_TIME)).ok();
         let mut answer = Vec::new();
         let mut piece = vec![0; 64 << 10];
         loop {

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::{
-    Reachability,
+    Finding, Reachability,
     group::{Facts, GroupWatch},
     host::{Action, Examination, GroupLayout, Host, Layout},
     interfaces,
@@ -26,6 +26,8 @@ use crate::{
 /// The shortest and the longest time between two assessments.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_millis(125);
+/// While all is well, the readings of an idle core arrive more often than this, so no timer is needed.
+const CALM_INTERVAL: Duration = Duration::from_millis(250);
 /// The time between two queries of the routing daemon.
 const DAEMON_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -120,7 +122,18 @@ impl Assessor {
             return self.probes.deadline();
         }
         let is_alerted = self.links.values().any(|link| link.is_alerted(self.assessed_at));
-        let interval = if self.is_outdated || is_alerted { INTERVAL_MIN } else { INTERVAL_MAX };
+        let is_calm =
+            self.links.values().all(LinkWatch::is_calm)
+                && self.layout.groups.values().all(|group| {
+                    group.is_on_one_segment() && self.reported.of(&group.id).finding == Finding::Connected
+                });
+        let interval = if self.is_outdated || is_alerted {
+            INTERVAL_MIN
+        } else if is_calm {
+            CALM_INTERVAL
+        } else {
+            INTERVAL_MAX
+        };
         let assessment = self.assessed_at + interval;
         Some(self.probes.deadline().map_or(assessment, |probe| probe.min(assessment)))
     }

@@ -162,6 +162,10 @@ impl LinkWatch {
         self.targets != Targets::Absent
     }
 
+    pub fn is_calm(&self) -> bool {
+        self.state == LinkState::Connected && self.situation.reaches_member && !self.is_in_doubt()
+    }
+
     /// Whether another node has just reported a fault that this one may share.
     pub fn is_alerted(&self, now: Instant) -> bool {
         !self.situation.silent_nodes.is_empty() && now < self.changed_at + ALERT_PERIOD

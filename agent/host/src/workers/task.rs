@@ -4,7 +4,7 @@ use std::{
     future::{pending, poll_fn},
     panic::{AssertUnwindSafe, catch_unwind},
     pin::{Pin, pin},
-    sync::{Arc, LazyLock, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll},
     time::Duration,
 };
@@ -13,11 +13,15 @@ use futures_util::future::{BoxFuture, LocalBoxFuture};
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, sleep, sleep_until},
+    time::{Instant, sleep},
 };
 
 use super::{Worker, faults, restart_delay, run::Run};
-use crate::tasks::{spawn_blocking, spawn_boxed};
+use crate::{
+    clock,
+    tasks::{spawn_blocking, spawn_boxed},
+    timer,
+};
 
 /// The limit of a [`step`] that waits for a disk or the kernel.
 pub const IO_LIMIT: Duration = Duration::from_secs(60);
@@ -168,8 +172,8 @@ pub async fn tick() {
 
 /// Sleeps until the last [`tick`] within an interval of whole seconds.
 pub async fn ticks(interval: Duration) {
-    static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    sleep_until(*ORIGIN + Duration::from_secs(ORIGIN.elapsed().as_secs()) + interval).await;
+    const SECOND: u64 = 1_000_000_000;
+    timer::sleep_until((clock::now() / SECOND + interval.as_secs().max(1)) * SECOND).await;
 }
 
 #[cfg(test)]

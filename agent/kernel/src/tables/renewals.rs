@@ -50,7 +50,7 @@ impl Tables {
         }
     }
 
-    pub(crate) fn uses_nftables(&self) -> bool {
+    pub fn uses_nftables(&self) -> bool {
         self.control().slice_ns.load() != 0
     }
 

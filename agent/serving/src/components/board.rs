@@ -27,8 +27,8 @@ impl Board {
         // The reader must not get these facts before their events.
         let mut unread = self.unread();
         let previous = self.latest.swap(Some(Arc::clone(&bulletin.facts)));
-        let is_news = !bulletin.events.is_empty()
-            || previous.is_none_or(|it| bulletin.facts.snapshot.has_news_since(&it.snapshot));
+        let is_news = bulletin.events.iter().any(|(_, event)| !event.is_routine())
+            || previous.is_none_or(|it| bulletin.facts.has_news_since(&it));
         if !is_news {
             return;
         }

@@ -70,6 +70,12 @@ pub struct Bulletin {
 }
 
 impl Facts {
+    /// Whether the snapshot has news, or a group's state has changed.
+    pub(super) fn has_news_since(&self, earlier: &Self) -> bool {
+        let has_same_states = self.groups.values().map(|it| it.state).eq(earlier.groups.values().map(|it| it.state));
+        !has_same_states || self.snapshot.has_news_since(&earlier.snapshot)
+    }
+
     pub fn group(&self, id: &GroupId) -> &GroupFacts {
         static UNKNOWN: GroupFacts = GroupFacts {
             state: Service::Unknown,

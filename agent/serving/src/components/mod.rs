@@ -66,6 +66,18 @@ pub enum Event {
     ConfigChanged,
 }
 
+impl Event {
+    /// Whether an idle cluster has such events all the time. What they change shows in the [`Facts`].
+    fn is_routine(&self) -> bool {
+        match self {
+            Self::Peer(_, message) => {
+                matches!(**message, PeerMessage::ProbeRequest(_) | PeerMessage::ProbeReply(_) | PeerMessage::Service(_))
+            }
+            _ => matches!(self, Self::Probed(..) | Self::Examined(_)),
+        }
+    }
+}
+
 /// Something that a component wants done.
 #[derive(Debug)]
 pub enum Action {

@@ -77,8 +77,12 @@ impl Sampler {
             let watches = may_become_router && INTERVAL_PER_ENTRY * entries < GROWTH_INTERVAL;
             loop {
                 let remaining = due.saturating_duration_since(Instant::now());
-                tokio::time::sleep(if watches { remaining.min(GROWTH_INTERVAL) } else { remaining }).await;
-                if Instant::now() >= due || tracked_flows() > entries {
+                if watches {
+                    tokio::time::sleep(remaining.min(GROWTH_INTERVAL)).await;
+                } else {
+                    workers::ticks(remaining + INTERVAL / 2).await;
+                }
+                if !watches || Instant::now() >= due || tracked_flows() > entries {
                     break;
                 }
             }

@@ -10,6 +10,7 @@ use std::{
     net::IpAddr,
     sync::{
         Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
         mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel},
     },
     time::{self, Duration},
@@ -26,6 +27,7 @@ use crate::{
     node::{NodeHandle, settings},
 };
 use baton_cluster::{
+    command::GateRole,
     health::{Condition, catalog},
     time::Instant,
 };
@@ -36,6 +38,8 @@ use baton_node::Input;
 /// The interval between checks. A VIP may be served without a lease for this long after another
 /// process has removed the gate.
 const PERIOD: Duration = Duration::from_millis(250);
+/// The interval while this member has no role in any group, and eBPF alone works.
+const RESTING_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between attempts to attach to an interface after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -45,6 +49,7 @@ pub struct GateWatch {
     /// One pending notification is enough, because the thread then reads all interfaces.
     changes: SyncSender<()>,
     report: Arc<ArcSwap<Report>>,
+    is_resting: Arc<AtomicBool>,
 }
 
 /// The result of the last check.
@@ -65,7 +70,7 @@ impl GateWatch {
         moves: Sender<(usize, Interface)>,
     ) -> io::Result<Self> {
         let (changes, changed) = sync_channel(1);
-        let report = Arc::default();
+        let (report, is_resting) = (Arc::default(), Arc::default());
         if kernel.enforced() {
             let mut worker = Worker {
                 test: GateTest::new(Arc::clone(&kernel)),
@@ -75,6 +80,7 @@ impl GateWatch {
                 node,
                 moves,
                 report: Arc::clone(&report),
+                is_resting: Arc::clone(&is_resting),
                 published: Vec::new(),
                 uncovered: Vec::new(),
                 judge: Judge::default(),
@@ -84,7 +90,7 @@ impl GateWatch {
             worker.check().map_err(io::Error::other)?;
             workers::GATE_WATCH.spawn_once(move || worker.run(&changed))?;
         }
-        Ok(Self { changes, report })
+        Ok(Self { changes, report, is_resting })
     }
 
     /// Reports that an interface has appeared, disappeared or been renamed, or that a backplane
@@ -93,9 +99,9 @@ impl GateWatch {
         self.changes.try_send(()).ok();
     }
 
-    /// Has the gate in nftables written again at once if it needs that. Never blocks.
+    /// Ends a rest, and has the gate in nftables written again at once if it needs that. Never blocks.
     pub fn gate_changed(&self, kernel: &Kernel) {
-        if kernel.is_nftables_outdated() {
+        if self.is_resting.swap(false, SeqCst) || kernel.is_nftables_outdated() {
             self.changes.try_send(()).ok();
         }
     }
@@ -117,6 +123,7 @@ struct Worker {
     node: NodeHandle,
     moves: Sender<(usize, Interface)>,
     report: Arc<ArcSwap<Report>>,
+    is_resting: Arc<AtomicBool>,
     published: Vec<Condition>,
     test: GateTest,
     /// The errors of the last attempt to attach to new interfaces.
@@ -131,7 +138,12 @@ impl Worker {
     fn run(mut self, changed: &Receiver<()>) {
         let (mut checked, mut attempted) = (time::Instant::now(), time::Instant::now());
         loop {
-            let notified = match workers::receive(changed, Some(PERIOD.saturating_sub(checked.elapsed()))) {
+            // A gate that opens after this finds the flag.
+            self.is_resting.store(true, SeqCst);
+            let may_rest = self.may_rest();
+            self.is_resting.store(may_rest, SeqCst);
+            let period = if may_rest { RESTING_PERIOD } else { PERIOD };
+            let notified = match workers::receive(changed, Some(period.saturating_sub(checked.elapsed()))) {
                 Ok(()) => true,
                 Err(RecvTimeoutError::Timeout) => false,
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -154,6 +166,12 @@ impl Worker {
                 return self.node.stop(settings::stop_timeout(&self.store.config()));
             }
         }
+    }
+
+    fn may_rest(&self) -> bool {
+        let (tables, now) = (self.kernel.tables(), Instant::from_nanos(clock::now()));
+        let is_closed = |(_, slot)| tables.gates().state(slot).1 == GateRole::Closed;
+        self.judge.is_calm(now) && !tables.uses_nftables() && self.store.active().slots.iter().all(is_closed)
     }
 
     fn attach_to_new_interfaces(&mut self) {

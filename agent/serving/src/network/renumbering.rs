@@ -41,7 +41,7 @@ use baton_netlink::{
     side::{Kind, SideSocket},
 };
 
-/// The time between checks. A replacement address is used at the second check that finds it, because a
+/// The time between checks, unless all is well. A replacement address is used at the second check that finds it, because a
 /// network manager may be about to restore the old one.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A notice that is this much older than its sender's heartbeats is a replay.
@@ -196,7 +196,9 @@ impl Worker {
 
     /// Handles the notices that arrive during one interval, or until one has changed an address.
     fn receive_notices(&self, config: &Config) {
-        let end = Instant::now() + INTERVAL;
+        let is_heard = |peer: &Voter| (0..peer.links.len()).all(|link| self.heartbeats.is_link_up(peer.id, link));
+        let is_calm = self.state == State::AsConfigured && config.peers().all(is_heard);
+        let end = Instant::now() + if is_calm { 2 * INTERVAL } else { INTERVAL };
         let before = address_book::snapshot();
         while let Some(left) = end.checked_duration_since(Instant::now())
             && address_book::snapshot() == before

@@ -242,7 +242,7 @@ fn a_standby_reports_once_that_the_owner_has_confirmed_this_epoch() {
 fn a_change_brings_the_next_assessment_forward() {
     assert_eq!(Assessor::default().deadline(), None);
     let mut node = Node::new(A, arp_group());
-    assert_eq!(node.assessor.deadline(), Some(node.host.now + INTERVAL_MAX));
+    assert_eq!(node.assessor.deadline(), Some(node.host.now + CALM_INTERVAL));
     node.assessor.on_host_changed();
     assert_eq!(node.assessor.deadline(), Some(node.host.now + INTERVAL_MIN));
 }

@@ -81,6 +81,10 @@ impl Judge {
         self.intact_since.is_some_and(|since| now.since(since) >= RELIABLE_AFTER)
     }
 
+    pub fn is_calm(&self, now: Instant) -> bool {
+        self.verdict == Verdict::Working && self.damaged_since.is_none() && self.is_settled(now)
+    }
+
     /// Returns whether the evidence justifies a repair, or giving up the groups.
     pub fn is_certain(&self, now: Instant, damage: Damage) -> bool {
         damage != Damage::Suspected || self.damaged_since.is_some_and(|since| now.since(since) >= SUSPICION)
