@@ -1,30 +1,43 @@
-//! `idle`: the CPU time, memory, wake-ups and frames of the agents in a healthy, idle cluster.
+//! `idle`: the CPU time, memory, wake-ups and frames of the agents in a healthy, idle cluster, beside those of
+//! keepalived at its fastest.
 //!
 //! The CPU time is the user and system time of the process. With network namespaces on one machine,
 //! the sender is charged for a packet's entire path: the receiver's BPF programs and the returning
 //! acknowledgment run inside the sending system call. Separate machines would share that cost.
 
-use std::{fs, io::Write, thread, time::Duration};
+use std::{
+    collections::VecDeque,
+    io::Write,
+    net::{Ipv4Addr, TcpListener, TcpStream},
+    thread,
+    time::{Duration, Instant},
+};
 
-use anyhow::{Context, Result, ensure};
-use baton_host::clock;
+use anyhow::{Context, Result};
+use aya::programs::{SchedClassifier, TcAttachType};
 use baton_lab::{
     baton::{Baton, Profile},
+    keepalived::Keepalived,
     lock::Exclusive,
     scene::Scene,
-    topology::Spec,
+    system::System,
+    topology::{Machine, Spec, VIP4},
 };
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use serde_json::json;
 
-use crate::stats::estimate;
+use crate::{
+    counts::Counts,
+    stats::estimate,
+    usage::{Reading, Usage},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The pause that keeps the work of starting out of the measurement.
 const SETTLE: Duration = Duration::from_secs(10);
-/// The targets for the `default` profile and two backplane links.
-const CPU_TARGET_PERCENT: f64 = 1.2;
-const RESIDENT_TARGET_MIB: f64 = 20.0;
+/// The load for the connection tracking: 200 connections per second, each for 30 ms.
+const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);
+const OPEN_CONNECTIONS: usize = 6;
 
 /// Options of `idle`.
 #[derive(clap::Args)]
@@ -32,6 +45,9 @@ pub struct Arguments {
     /// Timing profile: default, quick or fast.
     #[arg(long, default_value = "default")]
     profile: String,
+    /// Run two nodes with the network as their tie-breaker.
+    #[arg(long)]
+    pair: bool,
     /// Number of consecutive measurements.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
     trials: u32,
@@ -46,127 +62,114 @@ pub struct Arguments {
 /// Runs the benchmark.
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
-    let program = Baton::binary()?;
     let baton = Baton::new(Profile::named(&arguments.profile)?);
-    let spec = Spec { backplanes: 2, ..Spec::standard("idle") };
-    let mut scene = Scene::builder(spec)?.without_probe().start(Box::new(baton))?;
-    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let baton = if arguments.pair { baton.network_pair() } else { baton };
+    let (scene, owner) = start("idle", !arguments.pair, Box::new(baton))?;
+    let (rival, master) = start("idle-vrrp", false, Box::new(Keepalived::fastest_realtime()))?;
     thread::sleep(SETTLE);
-    eprintln!("measuring {}", program.display());
-    let span = Duration::from_secs(arguments.seconds);
-    let trials = (0..arguments.trials).map(|_| measure(&mut scene, span)).collect::<Result<Vec<_>>>()?;
+    eprintln!("measuring {}", Baton::binary()?.display());
 
-    let mut table = Table::new();
+    let mut members = vec![("owner", &scene.lab.nodes[owner]), ("standby", &scene.lab.nodes[1 - owner])];
+    members.extend(scene.lab.voters().filter(|voter| !scene.lab.is_node(voter)).map(|voter| ("arbiter", voter)));
+    let agents = members.len();
+    members.push(("keepalived master", &rival.lab.nodes[master]));
+    members.push(("keepalived backup", &rival.lab.nodes[1 - master]));
+    let span = Duration::from_secs(arguments.seconds);
+    let wait = || {
+        thread::sleep(span);
+        Ok(())
+    };
+    let trials = (0..arguments.trials).map(|_| measure(&members, wait)).collect::<Result<Vec<_>>>()?;
+    let busy = measure(&members, || connect(&scene, owner, 2 * span))?;
+
+    let (mut table, mut rows, mut idle) = (Table::new(), Vec::new(), Vec::new());
     table.load_preset(UTF8_FULL_CONDENSED);
-    table.set_header(["machine", "role", "CPU, % of one core", "resident, MiB", "wake-ups/s", "frames/s"]);
-    let mut rows = Vec::new();
-    for (n, machine) in scene.lab.voters().enumerate() {
-        let role = match machine.client_addresses {
-            None => "arbiter",
-            Some(_) if n == owner => "owner",
-            Some(_) => "standby",
-        };
-        let own: Vec<&Usage> = trials.iter().map(|trial| &trial[n]).collect();
-        let median = |of: fn(&Usage) -> f64| estimate(own.iter().map(|usage| of(usage))).map(|it| it.median);
-        let cpu = median(|usage| usage.cpu_percent).context("no trials")?;
-        let wakeups = median(|usage| usage.wakeups).context("no trials")?;
-        let frames = median(|usage| usage.frames).context("no trials")?;
-        let resident = own.iter().map(|usage| usage.resident_mib).fold(0.0, f64::max);
-        let figures = [format!("{cpu:.2}"), format!("{resident:.1}"), format!("{wakeups:.0}"), format!("{frames:.0}")];
-        table.add_row([machine.name.clone(), role.to_owned()].into_iter().chain(figures));
+    table.set_header(["role", "CPU, % of one core", "resident, MiB", "wake-ups/s", "frames/s"]);
+    for (n, (role, _)) in members.iter().enumerate() {
+        let own: Vec<Usage> = trials.iter().map(|trial| trial[n]).collect();
+        let usage = summarize(&own).context("no trials")?;
+        let Usage { cpu_percent, resident_mib, wakeups, frames, .. } = usage;
+        let figures = [(cpu_percent, 2), (resident_mib, 1), (wakeups, 0), (frames, 0)];
+        table.add_row([role.to_string()].into_iter().chain(figures.map(|(it, decimals)| format!("{it:.decimals$}"))));
         rows.push(json!({
-            "machine": machine.name, "role": role, "cpu_percent": cpu, "resident_mib": resident, "trials": own,
+            "role": role, "cpu_percent": cpu_percent, "resident_mib": resident_mib, "trials": own,
             "wakeups": wakeups, "frames": frames,
         }));
+        idle.push(usage);
     }
-    for column in table.column_iter_mut().skip(2) {
+    for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    eprintln!("{table}");
-    eprintln!(
-        "targets with the default profile: at most {CPU_TARGET_PERCENT}% CPU and {RESIDENT_TARGET_MIB} MiB.\n\
-         CPU: user and system time of the agent. All machines share one kernel, so the sender of a heartbeat\n\
-         is also charged for the receiver's BPF programs and for the acknowledgment."
-    );
+
+    let mut counts = Counts::default();
+    for (n, (role, _)) in members[..agents].iter().enumerate() {
+        counts.add(format!("{role}: wake-ups/s"), idle[n].wakeups, if n == 0 { 125.0 } else { 50.0 });
+    }
+    for (n, (role, _)) in members[..2].iter().enumerate() {
+        counts.add(format!("{role}: wake-ups/s for 200 connections/s"), busy[n].wakeups - idle[n].wakeups, 120.0);
+        let realtime = busy[n].realtime_wakeups - idle[n].realtime_wakeups;
+        counts.add(format!("{role}: of those, in real time"), realtime, 20.0);
+    }
+    counts.add("all members: frames/s", idle[..agents].iter().map(|usage| usage.frames).sum(), 600.0);
+    if let Some(programs) = programs_per_packet(members[0].1)? {
+        counts.add("owner: programs per packet", programs as f64, 1.0);
+    }
+    counts.add("owner: CPU, as a multiple of keepalived's", idle[0].cpu_percent / idle[agents].cpu_percent, 1.0);
+    eprintln!("{table}\n{counts}\nThe targets apply to the default profile.");
     if arguments.json {
-        let targets = json!({ "cpu_percent": CPU_TARGET_PERCENT, "resident_mib": RESIDENT_TARGET_MIB });
-        let all = json!({ "profile": arguments.profile, "rows": rows, "targets": targets });
-        writeln!(std::io::stdout(), "{all}")?;
+        writeln!(std::io::stdout(), "{}", json!({ "profile": arguments.profile, "rows": rows, "counts": counts }))?;
     }
     Ok(())
 }
 
-#[derive(serde::Serialize)]
-struct Usage {
-    cpu_percent: f64,
-    resident_mib: f64,
-    /// Per second. Unlike the CPU time, these do not depend on the machine.
-    wakeups: f64,
-    frames: f64,
+/// Returns a steady lab and its owner.
+fn start(name: &str, has_arbiter: bool, system: Box<dyn System>) -> Result<(Scene, usize)> {
+    let builder = Scene::builder(Spec { backplanes: 2, arbiter: has_arbiter, ..Spec::standard(name) })?;
+    let builder = if has_arbiter { builder } else { builder.with_gateway()? };
+    let mut scene = builder.without_probe().start(system)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    Ok((scene, owner))
 }
 
-/// The totals of one agent and its machine.
-struct Reading {
-    cpu_ns: u64,
-    resident_bytes: u64,
-    wakeups: u64,
-    frames: u64,
+/// Returns what each member uses during an action.
+fn measure(members: &[(&str, &Machine)], action: impl FnOnce() -> Result<()>) -> Result<Vec<Usage>> {
+    let read = || members.iter().map(|(_, machine)| Reading::take(machine)).collect::<Result<Vec<_>>>();
+    let before = read()?;
+    action()?;
+    Ok(read()?.iter().zip(&before).map(|(after, before)| after.usage_since(before)).collect())
 }
 
-/// Returns what each voter's agent uses during `span`.
-fn measure(scene: &mut Scene, span: Duration) -> Result<Vec<Usage>> {
-    let began = clock::now();
-    let before = usages(scene)?;
-    thread::sleep(span);
-    let after = usages(scene)?;
-    let elapsed = (clock::now() - began) as f64;
-    // A thread that exits takes its wake-ups with it.
-    let rate = |before: u64, after: u64| after.saturating_sub(before) as f64 / elapsed;
-    let usage = |(before, after): (Reading, Reading)| Usage {
-        cpu_percent: 100.0 * rate(before.cpu_ns, after.cpu_ns),
-        resident_mib: after.resident_bytes as f64 / f64::from(1 << 20),
-        wakeups: 1e9 * rate(before.wakeups, after.wakeups),
-        frames: 1e9 * rate(before.frames, after.frames),
-    };
-    Ok(before.into_iter().zip(after).map(usage).collect())
+/// Returns the medians, and the largest memory.
+fn summarize(trials: &[Usage]) -> Option<Usage> {
+    let median = |of: fn(&Usage) -> f64| estimate(trials.iter().map(of)).map(|it| it.median);
+    Some(Usage {
+        cpu_percent: median(|usage| usage.cpu_percent)?,
+        resident_mib: trials.iter().map(|usage| usage.resident_mib).reduce(f64::max)?,
+        wakeups: median(|usage| usage.wakeups)?,
+        realtime_wakeups: median(|usage| usage.realtime_wakeups)?,
+        frames: median(|usage| usage.frames)?,
+    })
 }
 
-fn usages(scene: &mut Scene) -> Result<Vec<Reading>> {
-    let agents = 0..scene.lab.voters().count();
-    agents
-        .map(|n| {
-            let agent = scene.system.process(n).context("an agent is missing")?;
-            ensure!(agent.is_running(), "{} exited unexpectedly", agent.name());
-            let (pid, (_, resident_bytes)) = (agent.pid(), agent.usage()?);
-            Ok(Reading { cpu_ns: cpu_time_ns(pid)?, resident_bytes, wakeups: wakeups(pid)?, frames: sent_frames(pid)? })
-        })
-        .collect()
+/// Opens short connections to the VIP for some time.
+fn connect(scene: &Scene, owner: usize, span: Duration) -> Result<()> {
+    let listener = scene.lab.nodes[owner].ns.run(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)))??;
+    let port = listener.local_addr()?.port();
+    scene.client()?.run(move || {
+        let (began, mut open) = (Instant::now(), VecDeque::new());
+        for due in (1..).map(|n| n * CONNECTION_INTERVAL).take_while(|due| *due < span) {
+            open.push_front((TcpStream::connect((VIP4, port))?, listener.accept()?));
+            open.truncate(OPEN_CONNECTIONS);
+            thread::sleep(due.saturating_sub(began.elapsed()));
+        }
+        Ok(())
+    })?
 }
 
-/// Returns how often the threads of a process have gone to sleep.
-fn wakeups(pid: u32) -> Result<u64> {
-    let of_thread = |thread: fs::DirEntry| {
-        let status = fs::read_to_string(thread.path().join("status")).ok()?;
-        status.lines().find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?.trim().parse::<u64>().ok()
-    };
-    Ok(fs::read_dir(format!("/proc/{pid}/task"))?.flatten().filter_map(of_thread).sum())
-}
-
-/// Returns how many frames a process's machine has sent on its backplane links. The lab's observers use the others.
-fn sent_frames(pid: u32) -> Result<u64> {
-    const SENT_FRAMES_COLUMN: usize = 9;
-    let table = fs::read_to_string(format!("/proc/{pid}/net/dev"))?;
-    let rows = table.lines().filter_map(|line| line.split_once(':')).filter(|(name, _)| name.trim().starts_with("bp"));
-    Ok(rows.filter_map(|(_, row)| row.split_whitespace().nth(SENT_FRAMES_COLUMN)?.parse::<u64>().ok()).sum())
-}
-
-/// Reads the CPU clock of a process. /proc/PID/stat rounds the same time to ticks of 10 ms.
-fn cpu_time_ns(pid: u32) -> Result<u64> {
-    let pid = libc::pid_t::try_from(pid)?;
-    let (mut id, mut time) = (0, libc::timespec { tv_sec: 0, tv_nsec: 0 });
-    // SAFETY: Both calls write only to the local variable that they are given.
-    let has_succeeded =
-        unsafe { libc::clock_getcpuclockid(pid, &raw mut id) == 0 && libc::clock_gettime(id, &raw mut time) == 0 };
-    ensure!(has_succeeded, "cannot read the CPU clock of process {pid}");
-    Ok(u64::try_from(time.tv_sec * 1_000_000_000 + time.tv_nsec)?)
+/// Returns the longer of the two chains on the client interface, or `None` on a kernel without TCX.
+fn programs_per_packet(node: &Machine) -> Result<Option<usize>> {
+    node.ns.run(|| {
+        let chain = |side| SchedClassifier::query_tcx("front0", side).ok().map(|(_, programs)| programs.len());
+        Some(chain(TcAttachType::Ingress)?.max(chain(TcAttachType::Egress)?))
+    })
 }

@@ -3,6 +3,7 @@
 
 mod affinity;
 mod browser;
+mod counts;
 mod cpu_times;
 mod database;
 mod evacuate;
@@ -34,6 +35,7 @@ mod takeover;
 mod takeover_report;
 mod timeline;
 mod tunnel;
+mod usage;
 mod wrk;
 
 use clap::{Parser, Subcommand};

@@ -5,6 +5,8 @@
 //! cold caches and of the kernel's timer. The first packets of flows are also run individually. For
 //! them, the single-run overhead is measured with an unrelated packet and subtracted.
 
+mod counts;
+
 use std::{
     io::Write,
     net::{IpAddr, Ipv4Addr, TcpListener, TcpStream},
@@ -30,6 +32,8 @@ use baton_kernel::{
 use comfy_table::{CellAlignment, Table, presets::UTF8_FULL_CONDENSED};
 use etherparse::PacketBuilder;
 use serde::Serialize;
+
+use crate::counts::Counts;
 
 const CLUSTER: u32 = 77;
 const PORT: u16 = 7420;
@@ -59,6 +63,7 @@ pub struct Arguments {
 #[derive(Serialize)]
 struct Json {
     rows: Vec<JsonRow>,
+    counts: Counts,
 }
 
 #[derive(Serialize)]
@@ -75,7 +80,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     bench.measure_unrelated()?;
     bench.measure_heartbeats()?;
     bench.measure_steering()?;
-    let rows = bench.rows;
+    let (rows, counts) = (bench.rows, counts::measure()?);
 
     let mut table = Table::new();
     table.load_preset(UTF8_FULL_CONDENSED);
@@ -86,9 +91,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     for column in table.column_iter_mut().skip(2) {
         column.set_cell_alignment(CellAlignment::Right);
     }
-    eprintln!("{table}");
+    eprintln!("{table}\n{counts}");
     if arguments.json {
-        writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows })?)?;
+        writeln!(std::io::stdout(), "{}", serde_json::to_string(&Json { rows, counts })?)?;
     }
     Ok(())
 }

@@ -55,6 +55,8 @@ pub struct Baton {
     unconfigured: BTreeSet<String>,
     /// Machines that have no BPF filesystem.
     no_bpffs: BTreeSet<String>,
+    /// Whether the nodes among them use nftables instead.
+    uses_nftables: bool,
     /// Whether systemd starts the nodes' agents.
     managed: bool,
     /// Additional lines in the `[[group]]` section.
@@ -96,6 +98,7 @@ impl Baton {
             vips: Lab::vips().to_vec(),
             unconfigured: BTreeSet::new(),
             no_bpffs: BTreeSet::new(),
+            uses_nftables: false,
             managed: false,
             group_settings: String::new(),
             drain_seconds: None,
@@ -133,6 +136,13 @@ impl Baton {
     pub fn without_bpf(mut self, machine: &str) -> Self {
         self.no_bpffs.insert(machine.to_owned());
         self
+    }
+
+    /// Gives a node no BPF filesystem, so that nftables enforces its lease.
+    #[must_use]
+    pub fn with_nftables_gate(mut self, node: &str) -> Self {
+        self.uses_nftables = true;
+        self.without_bpf(node)
     }
 
     /// Prepares the nodes' agents, but leaves starting them to [`crate::managed`].

@@ -16,6 +16,7 @@ mod neighbour;
 mod origin;
 mod path_probe;
 mod policy;
+mod reference;
 mod snapshot;
 mod socket;
 mod steer;

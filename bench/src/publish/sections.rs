@@ -153,7 +153,7 @@ pub const SECTIONS: [Section; 14] = [
     Section { name: "idle", exclusive: &["idle --trials 10"], concurrent: &[], plot: None, table: tables::idle },
     Section {
         name: "overhead",
-        exclusive: &["overhead --trials 150"],
+        exclusive: &["overhead --trials 150", "overhead --trials 150 --nftables"],
         concurrent: &[],
         plot: None,
         table: tables::overhead,

@@ -260,27 +260,34 @@ pub fn tunnel(results: &Results) -> String {
 }
 
 pub fn idle(results: &Results) -> String {
-    let rows = ["Owner", "Standby", "Arbiter"].map(|role| {
+    let roles = ["Owner", "Standby", "Arbiter", "keepalived master", "keepalived backup"];
+    let rows = roles.map(|role| {
         let row = results.row(&json!({ "role": role.to_lowercase() }));
-        [
-            role.to_owned(),
-            trials(row),
-            Figure::of_trials(row, "cpu_percent").show(1, ""),
-            Figure::of_trials(row, "resident_mib").show(1, ""),
-        ]
+        let [cpu, resident, wakeups, frames] = [("cpu_percent", 2), ("resident_mib", 1), ("wakeups", 0), ("frames", 0)]
+            .map(|(key, decimals)| Figure::of_trials(row, key).show(decimals, ""));
+        [role.to_owned(), trials(row), cpu, resident, wakeups, frames]
     });
-    table(1, ["Role", "Trials", "CPU, % of one core", "Resident memory, MiB"], rows)
+    table(
+        1,
+        ["Role", "Trials", "CPU, % of one core", "Resident memory, MiB", "Wake-ups per second", "Frames per second"],
+        rows,
+    )
 }
 
 pub fn overhead(results: &Results) -> String {
     let mut rows = Vec::new();
-    for (connections, mode) in [("Keep-alive", "keep-alive"), ("One per request", "close")] {
-        for (label, metric, decimals) in [("Requests per second", "per_second", 0), ("p99 latency", "p99_ms", 2)] {
-            let row = results.row(&json!({ "mode": mode, "metric": metric }));
-            let [without, with] = ["without", "with"]
-                .map(|side| Figure::new(&row[side], &row[format!("worst_{side}")]).show(decimals, ""));
-            rows.push([connections.to_owned(), label.to_owned(), trials(row), without, with, change(&row["percent"])]);
+    for gate in ["eBPF", "nftables"] {
+        for (connections, mode) in [("Keep-alive", "keep-alive"), ("One per request", "close")] {
+            for (label, metric, decimals) in [("Requests per second", "per_second", 0), ("p99 latency", "p99_ms", 2)] {
+                let row = results.row(&json!({ "gate": gate.to_lowercase(), "mode": mode, "metric": metric }));
+                let [without, with] = ["without", "with"]
+                    .map(|side| Figure::new(&row[side], &row[format!("worst_{side}")]).show(decimals, ""));
+                let [gate, connections, label] = [gate, connections, label].map(str::to_owned);
+                rows.push([gate, connections, label, trials(row), without, with, change(&row["percent"])]);
+            }
         }
     }
-    table(2, ["Connections", "Measurement", "Trials", "Without Baton", "With Baton", "Change (95% interval)"], rows)
+    let header =
+        ["Gate", "Connections", "Measurement", "Trials", "Without Baton", "With Baton", "Change (95% interval)"];
+    table(3, header, rows)
 }

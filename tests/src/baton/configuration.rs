@@ -67,7 +67,7 @@ impl Baton {
         if self.accepts_changes {
             text.push_str("accept_changes = true\n");
         }
-        if self.no_bpffs.contains(&me.name) && lab.is_node(me) {
+        if self.no_bpffs.contains(&me.name) && lab.is_node(me) && !self.uses_nftables {
             text.push_str("unenforced_lease = true\n");
         }
         if let Some(routing) = lab.spec.routing.filter(|_| lab.is_node(me)) {

@@ -16,6 +16,9 @@ pub use super::object::{
     STEER_INGRESS,
 };
 
+/// The least that a gate must do. See [`Programs::load_reference`].
+pub const REFERENCE_GATE: &str = "reference_gate";
+
 /// The tc action that passes the packet to the next program.
 pub const TC_NEXT: u32 = u32::MAX;
 pub const TC_DROP: u32 = 2;
@@ -65,6 +68,11 @@ impl Programs {
         tables.configure(config);
         tables.publish(config.incarnation);
         Ok(Self { ebpf, maps, tables: Arc::new(tables) })
+    }
+
+    /// Makes [`REFERENCE_GATE`] available.
+    pub fn load_reference(&mut self) -> Result<(), KernelError> {
+        object::classifier(&mut self.ebpf, REFERENCE_GATE)?.load().map_err(program_error(REFERENCE_GATE))
     }
 
     /// Attaches the exit monitor, the only program that is really attached. Can be called only

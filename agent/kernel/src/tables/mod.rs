@@ -93,6 +93,21 @@ pub struct HeartbeatFields {
 }
 
 impl Tables {
+    /// Copies the tables in which all CPUs use the same rows.
+    pub fn shared_words(&self) -> Vec<u64> {
+        let Regions { control, peers, counters, gate, steer, cells, tenures, last_flows: _ } = &self.rows;
+        let all = [
+            control.words(),
+            peers.words(),
+            counters.words(),
+            gate.words(),
+            steer.words(),
+            cells.words(),
+            tenures.words(),
+        ];
+        all.into_iter().flatten().map(|word| word.load(std::sync::atomic::Ordering::Relaxed)).collect()
+    }
+
     /// `in_kernel` is true if BPF programs handle the heartbeats.
     pub(crate) fn new(rows: Regions, in_kernel: bool) -> Result<Self, KernelError> {
         if rows.control.rows().is_empty() || rows.peers.rows().len() != PEERS || rows.steer.rows().is_empty() {

@@ -1,6 +1,6 @@
 //! A table of atomic words, mapped from a BPF array map or, without BPF, from an anonymous file.
 
-use std::{io, marker::PhantomData, os::fd::BorrowedFd, ptr::NonNull};
+use std::{io, marker::PhantomData, os::fd::BorrowedFd, ptr::NonNull, sync::atomic::AtomicU64};
 
 use baton_ebpf::{
     last_flow::LastFlow,
@@ -67,6 +67,11 @@ impl<T: Row> Region<T> {
 
     pub(crate) const fn is_writable(&self) -> bool {
         self.writable
+    }
+
+    pub(crate) fn words(&self) -> &[AtomicU64] {
+        // SAFETY: The mapping is aligned to a page, lives as long as `self`, and consists of atomic words.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr().cast(), self.bytes / size_of::<AtomicU64>()) }
     }
 
     pub(crate) fn rows(&self) -> &[T] {
