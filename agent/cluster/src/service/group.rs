@@ -43,6 +43,8 @@ enum Stage {
     Inherited,
     /// This agent has been adopting the running group since this instant, after a reload.
     Adopting(Instant),
+    /// The lease has lapsed during the adoption, which has not stopped the resources.
+    AdoptingAfterLapse,
     /// The tenure began with a gap in the service.
     Starting,
     /// The tenure began with a lossless move. Clients are served while the new owner starts.

@@ -151,6 +151,7 @@ impl GroupWatch {
         // The other members also need the verdicts that the ledger does not count as downtime.
         let is_uncounted = match self.stage {
             Stage::Adopting(since) => seen.now.since(since) > QUIET_ADOPTION,
+            Stage::AdoptingAfterLapse => self.evidence == Evidence::Nothing,
             Stage::TakingOver => is_mine,
             Stage::Inherited | Stage::Starting | Stage::Established => false,
         };
@@ -179,7 +180,11 @@ impl GroupWatch {
             }
             (Service::Serving, _) => Evidence::Served,
             // The resources keep running while the agent reloads.
-            (Service::Starting | Service::Unreachable, Stage::Adopting(_)) if is_starting => Evidence::Nothing,
+            (Service::Starting | Service::Unreachable, Stage::Adopting(_) | Stage::AdoptingAfterLapse)
+                if is_starting =>
+            {
+                Evidence::Nothing
+            }
             _ if !seen.holds_lease() => Evidence::Down(Certainty::Presumed),
             _ => Evidence::Down(Certainty::Known),
         }
@@ -225,7 +230,7 @@ impl GroupWatch {
             Stage::TakingOver if outage.previous_epoch.is_some() => {
                 Some(Outage { downtime: self.downtime_of_lossless_move(seen), ..outage })
             }
-            Stage::TakingOver | Stage::Inherited | Stage::Starting | Stage::Established => Some(outage),
+            _ => Some(outage),
         }
     }
 
@@ -240,9 +245,11 @@ impl GroupWatch {
     fn account_for_outage(&mut self, seen: &Observation<'_>, local: &LocalGroup, certainty: Certainty) {
         let was_served = matches!(self.ledger, Ledger::Served(_));
         self.ledger.count_down(seen.now, seen.now, certainty);
-        if self.stage != Stage::Starting {
-            self.stage = Stage::Established;
-        }
+        self.stage = match self.stage {
+            Stage::Starting => Stage::Starting,
+            Stage::Adopting(_) | Stage::AdoptingAfterLapse if !seen.holds_lease() => Stage::AdoptingAfterLapse,
+            _ => Stage::Established,
+        };
         let service = self.describe_outage(seen, local);
         if let Some(cause) = service.cause() {
             self.ledger.explain(cause);

@@ -1,5 +1,7 @@
 //! Tests what members conclude from their own observations and from each other's reports.
 
+mod starts;
+
 use super::*;
 use crate::{
     command::GateRole,
@@ -7,7 +9,6 @@ use crate::{
     pair,
     service::{Downtime, Resources, Standing},
     test_bench::{A, ARBITER, B, Bench, web},
-    transition::tests::{diverted, prepared},
 };
 
 /// A member of a cluster in which [`A`] has just started the group for the first time.
@@ -433,16 +434,4 @@ fn time_out_of_sight_is_not_measured_however_long_the_lease_is() {
     hand_over_to_b(&mut standby);
     standby.observe_after(0);
     assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: Some(_), .. }]));
-}
-
-#[test]
-fn a_move_is_lossless_only_if_the_group_was_seen_to_be_served() {
-    for was_served in [true, false] {
-        let mut target = Member::restarted(B);
-        target.hear(&if was_served { Member::new(A).reports() } else { Vec::new() });
-        target.bench.apply_all(&prepared(true));
-        target.bench.apply(&diverted(true));
-        target.observe_after(10);
-        assert_eq!(target.downtimes()[0] == Downtime::NONE, was_served);
-    }
 }
