@@ -404,8 +404,8 @@ impl Node {
             return Ok(Turn::Exit(exit));
         }
         if self.lifecycle.is_adopting() {
-            if has_no_vote(core, self.view.raft) {
-                // The log accepts barriers only from voters, and a non-voter has no gates to keep.
+            if has_no_vote(core, self.view.raft) || core.may_have_lost_takeover() {
+                // The log accepts barriers only from voters, and neither kind of member has gates to keep.
                 self.abandon_adoption(io, false);
             } else if core.pair_status().is_some() {
                 // The other node of a pair can take over only by powering this one off, so the

@@ -75,6 +75,8 @@ mutations! {
     LengthenUnagreed = "lengthen_unagreed",
     /// A node that has taken over assigns groups although its partner has precedence (rule 15).
     AssignOverruled = "assign_overruled",
+    /// Rule 15: a node that is alone in its log adopts a lease although it has no open gate.
+    AdoptIdleLease = "adopt_idle_lease",
     /// Rule 15: a takeover does not wait for the longer probe time that the partner has declared.
     IgnoreProbeTime = "ignore_probe_time",
     /// Rule 17: a conclusion that leaves some groups with their owner does not raise its floor.

@@ -172,6 +172,13 @@ impl Kernel {
         }
     }
 
+    /// Forgets the lease of the previous incarnation, with its acknowledgments and its gate index.
+    pub fn clear_lease(&mut self) {
+        self.peers.values_mut().for_each(|peer| peer.stamp = 0);
+        self.control.lease_end = 0;
+        self.control.gate_index = 0;
+    }
+
     /// The first step in handling a heartbeat. Returns `None` if it must not be acknowledged.
     pub fn begin_heartbeat(&mut self, link: usize, heartbeat: Heartbeat, now: Nanos) -> Option<InFlight> {
         let peer = self.peers.get_mut(&heartbeat.from)?;

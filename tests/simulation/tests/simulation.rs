@@ -142,7 +142,7 @@ macro_rules! mutations {
         fn every_mutation_has_its_test() {
             // `regressions` has scenarios for the first five.
             let tested = [
-                "lengthen_unagreed", "assign_overruled", "commit_before_alone", "overwrite_committed", "permanent_vips",
+                "lengthen_unagreed", "assign_overruled", "adopt_idle_lease", "commit_before_alone", "overwrite_committed", "permanent_vips",
                 $(stringify!($name)),*
             ];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use super::{Core, PairStatus};
 use crate::{
+    command::GateRole,
     ids::{GroupId, VoterId},
     leader_duties::membership,
     message::{Report, Routing},
+    mutations::Mutation,
     placement::{self, Explanation},
     protocol::Protocol,
     replication::claims,
@@ -135,5 +137,13 @@ impl Core {
     /// final only once the whole log is applied.
     pub fn has_no_vote(&self) -> bool {
         self.context(self.now).is_non_member()
+    }
+
+    /// Whether the previous agent may have applied a takeover by the partner, which this node's log lacks. The
+    /// partner then acknowledges the adopted gate index, and this node would take that for its own lease (rule 15).
+    pub fn may_have_lost_takeover(&self) -> bool {
+        let ctx = self.context(self.now);
+        let has_open_gate = self.settings.adopted.values().any(|(_, role)| *role != GateRole::Closed);
+        ctx.is_network_pair() && ctx.view.tie_breaker.mine && !has_open_gate && !ctx.mutated(Mutation::AdoptIdleLease)
     }
 }

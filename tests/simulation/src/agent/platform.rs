@@ -189,7 +189,7 @@ impl Datapath for Simulated<'_, '_> {
         host.trace(" ", format_args!("adoption abandoned"));
         if host.world.mutation != Some(Mutation::OrphanKeepsGates) {
             host.kernel(|kernel| {
-                kernel.control.gate_index = 0;
+                kernel.clear_lease();
                 kernel.gates.iter_mut().for_each(|gate| gate.1 = GateRole::Closed);
             });
         }

@@ -102,6 +102,14 @@ impl Script {
         self.world.crash_and_restart_agent(World::position(id), 0);
     }
 
+    /// Restarts an agent as `baton restart` does. Its disk then works again, but has lost the pending writes.
+    pub fn reload_agent(&mut self, id: VoterId) {
+        let disk = &mut self.world.machines[World::position(id)].disk;
+        disk.lose_pending_writes();
+        disk.hangs_until = 0;
+        self.world.exit_for_restart(World::position(id));
+    }
+
     /// Makes a node's gate pass everything.
     pub fn fail_gate(&mut self, id: VoterId) {
         self.trace_fault(id, || "! gate fails".to_owned());

@@ -1,6 +1,6 @@
 //! The nodes of a network pair run one after the other, and the first one's log does not say that it is alone.
 
-use baton_cluster::ids::VoterId;
+use baton_cluster::ids::{MILLISECOND, VoterId};
 use baton_simulation::script::{Cluster, Failure, Roles, Script};
 
 use super::{append_entry, assert_passes, assert_violates};
@@ -60,5 +60,30 @@ fn a_node_sets_its_log_aside_instead_of_replacing_committed_entries() {
     assert_violates(Cluster::NetworkPair, "logs differ", |script| {
         script.disable_rule("overwrite_committed");
         crash_before_pair_is_committed(script)
+    });
+}
+
+/// The first node is still alone on its disk when it has applied the second one's takeover, and restarts.
+fn reload_without_the_takeover(script: &mut Script) -> Result<(), Failure> {
+    let Roles { owner: first, leader: second } = crash_standby(script)?;
+    script.run_until("the first node is alone", |s| s.member(first).alone == Some(first))?;
+    script.run_for_holds(90)?;
+    script.boot(second);
+    script.run_until("the first node has appended `pair`", |s| s.member(first).alone_in_log.is_none())?;
+    script.hang_disk(first);
+    script.run_for_holds(2)?;
+    script.hang_core_for(first, 1_200 * MILLISECOND);
+    script.run_until("the second node serves", |s| s.member(second).serves)?;
+    script.run_for_holds(25)?;
+    script.reload_agent(first);
+    script.run_for_holds(30)
+}
+
+#[test]
+fn a_node_that_has_lost_its_partners_takeover_adopts_no_lease() {
+    assert_passes(Cluster::NetworkPair, reload_without_the_takeover);
+    assert_violates(Cluster::NetworkPair, "two owners", |script| {
+        script.disable_rule("adopt_idle_lease");
+        reload_without_the_takeover(script)
     });
 }
