@@ -10,8 +10,8 @@ use super::moves::is_moving;
 use crate::{
     backoff::{Backoff, Occurrences},
     entry::MoveReason,
-    health::overload,
-    ids::{GroupId, MILLISECOND, Nanos},
+    health::{eligibility::is_eligible, overload},
+    ids::{GroupId, MILLISECOND, Nanos, VoterId},
     placement::BetterNode,
     settings::GroupSettings,
     step::context::Context,
@@ -78,8 +78,8 @@ impl AutomaticMoves {
         let group = ctx.settings.group(id)?;
         let delay = if waiting.better.is_escape {
             escape_delay(ctx, group)
-        } else if overload::affects(ctx, id) {
-            // The clients would overload the preferred node again.
+        } else if overload::affects(ctx, id) || has_safer_refuge(ctx, group, waiting.better.node) {
+            // The clients would overload the preferred node again, or might not reach it.
             return None;
         } else {
             self.failback_delay(Instant::from_nanos(ctx.now), group)
@@ -94,6 +94,14 @@ impl AutomaticMoves {
             None => configured_delay(group),
         }
     }
+}
+
+/// Whether the owner is cut off, and will leave for a node with better evidence than `preferred` has.
+fn has_safer_refuge(ctx: &Context<'_>, group: &GroupSettings, preferred: VoterId) -> bool {
+    let verdict = |node| ctx.finding(&group.id, node).verdict();
+    let owner = ctx.state.groups.get(&group.id).and_then(|state| state.owner);
+    owner.is_some_and(|owner| ctx.is_cut_off(&group.id, owner))
+        && ctx.state.voters.keys().any(|node| verdict(*node) > verdict(preferred) && is_eligible(ctx, group, *node))
 }
 
 /// Without `failback`, only a score file can make another node better than a healthy owner.
