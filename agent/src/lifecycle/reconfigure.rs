@@ -60,13 +60,10 @@ pub fn is_possible(old: &Config, new: &Config, is_privileged: bool) -> bool {
         && old.key.fingerprints(name) == new.key.fingerprints(name);
     // Virtual MAC addresses select the BPF programs, and fences are set up once per process.
     let is_plain = |group: &Group| group.virtual_mac.is_none() && group.fence.is_empty();
-    let needs_privileges = |group: &Group| {
-        group.nodes.contains(&new.this.id) && group.resources.iter().any(|resource| !resource.is_health_check())
-    };
     let removed_are_plain = groups.values().all(|group| shared.groups.contains_key(&group.id) || is_plain(group));
     let others_are_supported = shared.groups.values().all(|group| match groups.get(&group.id) {
         Some(before) => before.is_reloadable_to(group),
-        None => is_plain(group) && (is_privileged || !needs_privileges(group)),
+        None => is_plain(group) && (is_privileged || !group.runs_services_on(new.this.id)),
     });
     old.digest != new.digest && old.this == new.this && same_cluster && removed_are_plain && others_are_supported
 }
@@ -283,6 +280,15 @@ mod tests {
         let placement = add_key(&cluster(), "web", "prefer = { b = 50 }");
         for text in [cluster() + VIP, cluster() + TRACK, cluster() + GROUP, placement] {
             assert_eq!(both_ways(&text), [true; 2], "{text}");
+        }
+    }
+
+    #[test]
+    fn a_health_check_is_no_service() {
+        let check = "[[group.resource]]\nname = \"up\"\nkind = \"check\"\nlink = \"eth1\"\n";
+        for (resource, is_service) in [(check, false), (SERVICE, true)] {
+            let config = config(&(cluster() + resource));
+            assert_eq!(config.shared.groups.values().any(|group| group.runs_services_on(config.this.id)), is_service);
         }
     }
 

@@ -28,10 +28,9 @@ const NEEDED: CapabilitySet = CapabilitySet::BPF
     .union(CapabilitySet::FOWNER);
 
 /// Keeps only the [`NEEDED`] capabilities in the calling thread and its children, unless this node
-/// runs resources, which may need any. Returns whether it has dropped the others.
+/// runs services, which may need any. Returns whether it has dropped the others.
 pub(super) fn drop_unneeded(config: &Config) -> bool {
-    let me = config.this.id;
-    if config.shared.groups.values().any(|group| group.nodes.contains(&me) && !group.resources.is_empty()) {
+    if config.shared.groups.values().any(|group| group.runs_services_on(config.this.id)) {
         return false;
     }
     if let Err(error) = keep(NEEDED) {

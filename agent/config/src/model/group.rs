@@ -177,6 +177,11 @@ impl Group {
         on_every_node && check.on_failure != FailurePolicy::Ignore
     }
 
+    /// Returns whether a node may have to run a resource of the group other than a health check.
+    pub fn runs_services_on(&self, node: VoterId) -> bool {
+        self.nodes.contains(&node) && !self.resources.iter().all(Resource::is_health_check)
+    }
+
     /// Returns whether a running agent can switch from this configuration of the group to `new`
     /// without touching any resource except the VIPs and the health checks.
     pub fn is_reloadable_to(&self, new: &Self) -> bool {
