@@ -27,9 +27,9 @@ pub const FAULTS_NS: Nanos = 14_000 * MILLISECOND;
 pub struct NetworkPair {
     random: Random,
     /// The longest time that the target needs to answer.
-    target_delay: Nanos,
+    pub(crate) target_delay: Nanos,
     /// Whether the network drops the beacons, because it floods no ARP request and filters the others.
-    drops_beacons: bool,
+    pub(crate) drops_beacons: bool,
     /// Whether each node has a gateway of its own, which answers while the node's link is silent.
     is_distributed: bool,
     /// Whether the nodes cannot exchange ARP, although both may reach the target.

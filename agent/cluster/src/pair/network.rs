@@ -205,7 +205,8 @@ impl NetworkTieBreaker {
 
     /// Returns whether this node has outlasted a rival.
     fn settle_precedence(&mut self, at: &Situation, claim: Stance) -> bool {
-        let has_outlasted_rival = self.precedence.observe(at, claim);
+        let is_answered = self.watch.recent_vip_answer(at.now).is_some_and(|it| self.may_be_partner(it));
+        let has_outlasted_rival = self.precedence.observe(at, claim, is_answered);
         if self.precedence.must_stop_serving() {
             self.lease.give_up_extension();
             self.records.boot.is_partner_off = false;

@@ -32,7 +32,7 @@ impl TwoNode {
         out: &mut StepOutput<'_>,
     ) {
         self.step_rivalry(ctx, other, out);
-        let partner_serves = self.network_status.is_some_and(|status| status.partner_serves);
+        let partner_serves = self.network_status.is_some_and(|it| it.partner_serves || it.blocking_answer.is_some());
         let needs_partner = !self.continues_alone(ctx) && (partner_serves || !is_gone(ctx, other));
         track_since(&mut self.unfit_since, cannot_serve(ctx, local, needs_partner), ctx.now);
         let situation = self.situation(ctx, other, local);

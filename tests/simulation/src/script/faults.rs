@@ -18,6 +18,8 @@ pub enum Traffic {
     All,
     /// All Raft messages, including forwarded proposals.
     Raft,
+    /// Heartbeats, but not their acknowledgments.
+    Heartbeats,
     /// A leader's entries and Raft heartbeats.
     Entries,
     /// A candidate's requests for votes and pre-votes.
@@ -26,9 +28,10 @@ pub enum Traffic {
 
 impl Traffic {
     /// Returns whether the class includes a packet, given its Raft message if it has one.
-    const fn includes(self, message: Option<&RaftMessage>) -> bool {
+    const fn includes(self, event: &Event, message: Option<&RaftMessage>) -> bool {
         match self {
             Self::All => true,
+            Self::Heartbeats => matches!(event, Event::Heartbeat(..)),
             Self::Raft => message.is_some(),
             Self::Entries => matches!(message, Some(RaftMessage::Append { .. } | RaftMessage::Snapshot { .. })),
             Self::VoteRequests => matches!(message, Some(RaftMessage::PreVote { .. } | RaftMessage::Vote { .. })),
@@ -85,6 +88,13 @@ impl Script {
     pub fn set_latency(&mut self, latency: u64) {
         self.world.network.conditions.delay_min = latency;
         self.world.network.conditions.delay_max = latency + 1;
+    }
+
+    /// Sets how long a network pair's probe target needs to answer, and whether the network drops beacons.
+    pub fn set_site(&mut self, target_delay: u64, drops_beacons: bool) {
+        if let Some(pair) = &mut self.world.network_pair {
+            (pair.target_delay, pair.drops_beacons) = (target_delay, drops_beacons);
+        }
     }
 
     /// Ends the loss of traffic.
@@ -207,8 +217,9 @@ impl Script {
             _ => return false,
         };
         let mut dropped = self.faults.dropped.iter();
-        dropped
-            .any(|&(traffic, from, to)| from == sender && World::position(to) == receiver && traffic.includes(message))
+        dropped.any(|&(traffic, from, to)| {
+            from == sender && World::position(to) == receiver && traffic.includes(event, message)
+        })
     }
 
     fn trace_fault(&mut self, id: VoterId, text: impl FnOnce() -> String) {

@@ -4,7 +4,7 @@ use baton_cluster::{
     ids::{MILLISECOND, VoterId},
     message::AdminRequest,
 };
-use baton_simulation::script::{self, Cluster, Failure, Roles, Script};
+use baton_simulation::script::{self, Cluster, Failure, Roles, Script, Traffic};
 
 use super::{assert_passes, assert_violates};
 
@@ -131,5 +131,46 @@ fn a_member_is_admitted_in_a_time_that_follows_the_lease() {
         script.request(leader, AdminRequest::Voter { voter: removed, on: true });
         script.run_until("the member is admitted", |s| s.is_admitted(removed))?;
         script.require("that took two to five leases", |s| (2 * lease..5 * lease).contains(&(s.now() - began)))
+    });
+}
+
+/// The owner is cut off while it has declared the probe time of a slow target, which then answers quickly.
+fn cut_off_with_a_long_probe_time(script: &mut Script) -> Result<(), Failure> {
+    script.set_site(60 * MILLISECOND, false);
+    script.run_for_holds(400)?;
+    let owner = script.settle()?.owner;
+    script.set_site(MILLISECOND, false);
+    script.isolate(owner);
+    script.set_silent(owner, true);
+    script.run_until("the partner serves", |s| s.member(VoterId(3 - owner.0)).serves)
+}
+
+#[test]
+fn a_takeover_waits_for_the_declared_probe_time() {
+    assert_passes(Cluster::NetworkPair, cut_off_with_a_long_probe_time);
+    assert_violates(Cluster::NetworkPair, "two owners", |script| {
+        script.disable_rule("ignore_probe_time");
+        cut_off_with_a_long_probe_time(script)
+    });
+}
+
+/// The owner's heartbeats are lost, but it applies a longer lease that is proposed as the promises are made.
+fn lengthen_during_a_conclusion(script: &mut Script) -> Result<(), Failure> {
+    script.run_for_holds(10)?;
+    let Roles { owner, leader } = script.settle()?;
+    script.set_latency(2 * MILLISECOND);
+    (1..=3).map(VoterId).filter(|id| *id != owner).for_each(|id| script.drop_traffic(Traffic::Heartbeats, owner, id));
+    let proposed_at = script.now() + (55 + script.below(15)) * MILLISECOND;
+    script.run_until("the hold has almost ended", |s| s.now() >= proposed_at)?;
+    script.propose_lease(leader, 500 * MILLISECOND);
+    script.run_for_holds(20)
+}
+
+#[test]
+fn a_change_of_the_lease_voids_the_promises_for_the_shorter_one() {
+    assert_passes(Cluster::Plain, lengthen_during_a_conclusion);
+    assert_violates(Cluster::Plain, "two owners", |script| {
+        script.disable_rule("skip_change_conclusion");
+        lengthen_during_a_conclusion(script)
     });
 }

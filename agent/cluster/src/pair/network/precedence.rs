@@ -57,7 +57,8 @@ impl Precedence {
     }
 
     /// Returns whether a partner that was serving alone too has given way.
-    pub fn observe(&mut self, at: &Situation, own: Stance) -> bool {
+    /// `is_answered` says that the partner may be the one that answers for a VIP.
+    pub fn observe(&mut self, at: &Situation, own: Stance, is_answered: bool) -> bool {
         // A heartbeat that follows a beacon closely may have been sent before it.
         self.last_beacon.take_if(|claim| at.instant_of(at.last_seen) > claim.heard + at.hold() / 2);
         self.observe_merit(at);
@@ -72,6 +73,8 @@ impl Precedence {
         self.outcome = match partner {
             _ if at.log == LogAccess::Overruled => Outcome::Withdraws,
             Some(claim) => self.decide(at, own, claim),
+            // The answers prevent a takeover. A partner that still hears this node can then take its groups.
+            None if is_answered && own == Stance::Unfit && at.is_unfit && at.owns_groups => Outcome::Withdraws,
             None => Outcome::Unopposed,
         };
         was_contested && self.contested_since.is_none() && own == Stance::Alone
