@@ -74,6 +74,11 @@ fn downtime_is_true_after_a_recomputed_lease_and_after_a_missed_start() {
 }
 
 #[test]
+fn a_restarted_owner_that_only_hears_answers_for_a_vip_withdraws() {
+    assert_eq!(run_once(6_776_233, &Options { lasting: true, ..Options::default() }, false).violation, None);
+}
+
+#[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
     let summary = first_failing(first(), seeds, &options, threads(), |_| ());
@@ -140,9 +145,10 @@ macro_rules! mutations {
 
         #[test]
         fn every_mutation_has_its_test() {
-            // `regressions` has scenarios for the first five.
+            // `regressions` has scenarios for the ones named here.
             let tested = [
-                "lengthen_unagreed", "assign_overruled", "adopt_idle_lease", "commit_before_alone", "overwrite_committed", "permanent_vips",
+                "lengthen_unagreed", "assign_overruled", "adopt_idle_lease", "commit_before_alone", "overwrite_committed",
+                "permanent_vips", "ignore_probe_time", "skip_change_conclusion",
                 $(stringify!($name)),*
             ];
             for name in Mutations::NAMES.iter().chain(Mutation::KERNEL.iter().map(|(name, _)| name)) {
@@ -176,7 +182,6 @@ mutations! {
     helper_claims_newest: 3 voters, 300 seeds from 1;
     orphan_keeps_gates: 3 voters, 1500 seeds from 300;
     skip_settled: 3 voters, 2500 seeds from 1;
-    skip_change_conclusion: 3 voters, 6000 seeds from 8350;
     shorten_at_once: 3 voters, 500 seeds from 1;
     keep_lease: 3 voters, 1500 seeds from 700;
     count_replaced: 3 voters, 500 seeds from 1;
@@ -198,7 +203,6 @@ mutations! {
     take_void: 2 voters, 1500 seeds from 1;
     permission_stays: 2 voters, 1500 seeds from 300;
     keep_own_lease: 2 voters, 100 seeds from 1;
-    ignore_probe_time: 2 voters, 3000 seeds from 550;
     stay_cut_off: 3 voters, 50 seeds from 1;
     leave_uncompared: 3 voters, 500 seeds from 1;
     resume_as_owner: 3 voters, 300 seeds from 1;
