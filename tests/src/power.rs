@@ -98,8 +98,11 @@ pub fn set_delay(lab: &Lab, delay: std::time::Duration) -> Result<()> {
 
 /// Restores a machine's power before its agent starts.
 pub(crate) fn power_on(lab: &Lab, machine: &Machine) -> Result<()> {
-    let file = Baton::dir(lab, machine).join("off");
-    if file.exists() { Ok(fs::remove_file(file)?) } else { Ok(()) }
+    // Its partner may power it on at the same moment.
+    match fs::remove_file(Baton::dir(lab, machine).join("off")) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the `[[fence_device]]` section for this fence agent.
