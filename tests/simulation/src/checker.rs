@@ -153,8 +153,10 @@ impl Checker {
     }
 
     /// A follower applies entries before they are on its disk, and may take over without them after a crash.
-    pub fn forget_applied_after(&mut self, who: VoterId, durable: Index) {
-        self.applied.entry(who).or_default().retain(|index, _| *index <= durable);
+    /// The disk may still have the entries that they were to replace.
+    pub fn forget_lost_entries(&mut self, who: VoterId, durable: &crate::log::Log) {
+        let is_kept = |index: Index, term| index <= durable.last().0 && durable.term(index).is_none_or(|it| it == term);
+        self.applied.entry(who).or_default().retain(|index, term| is_kept(*index, *term));
     }
 
     /// Forgets a machine's log, which it has set aside for that of its partner. That log ends at `last`.

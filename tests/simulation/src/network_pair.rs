@@ -143,7 +143,7 @@ impl World {
     pub fn settle_defeat(&mut self, position: usize) {
         let machine = &self.machines[position];
         if self.network_pair.is_some() {
-            self.checker.forget_applied_after(machine.id, machine.disk.durable.log.last().0);
+            self.checker.forget_lost_entries(machine.id, &machine.disk.durable.log);
         }
         if !std::mem::take(&mut self.machines[position].is_defeated) {
             return;
