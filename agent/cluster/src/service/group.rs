@@ -26,6 +26,8 @@ pub(super) struct Elapsed {
     pub was_started: bool,
     /// Whether this member was paused just now, so that its news of the others may be old.
     pub is_behind: bool,
+    /// Whether the members or the lease's duration have changed, which recomputes the lease.
+    pub has_new_electorate: bool,
     /// The time in which a stall left this node without a lease.
     pub lease_lapse: Option<Range<Instant>>,
 }

@@ -39,6 +39,7 @@ struct LastObservation {
     at: Instant,
     /// Whether the cluster state was current, as opposed to being replayed.
     was_started: bool,
+    change: crate::ids::Index,
     stalled_in_total: Duration,
     lease: Duration,
     precision: Duration,
@@ -86,6 +87,7 @@ impl Watch {
             since: self.last.map_or(seen.now, |last| last.at),
             was_started: self.last.is_some_and(|last| last.was_started),
             is_behind: seen.now < self.behind_until,
+            has_new_electorate: self.last.is_some_and(|last| last.change != seen.core.state().change.index),
             lease_lapse: self.lease_lapse(seen),
         };
         for (id, group) in &mut self.groups {
@@ -99,6 +101,7 @@ impl Watch {
         self.last = Some(LastObservation {
             at: seen.now,
             was_started: seen.core.is_started(),
+            change: seen.core.state().change.index,
             stalled_in_total: Duration::from_nanos(seen.view.stalls.total),
             lease: seen.lease(),
             precision: seen.precision(),

@@ -83,8 +83,9 @@ impl GroupWatch {
 
     fn extend_own_service(&mut self, seen: &Observation<'_>, elapsed: &Elapsed) {
         // The lease was valid at the last observation. If it seems to have ended before, a change of the
-        // membership has only just recomputed it.
-        let lease_end = if seen.lease_end < elapsed.since { seen.now } else { seen.lease_end };
+        // membership has only just recomputed it. After a hang, such a change may also yield a later time.
+        let is_recomputed = seen.lease_end < elapsed.since || (elapsed.is_behind && elapsed.has_new_electorate);
+        let lease_end = if is_recomputed { seen.lease_end.max(seen.now) } else { seen.lease_end };
         // A stall may become known only after the recovery that followed it.
         if let Some(lapse) = elapsed.lease_lapse.as_ref().filter(|lapse| !self.ledger.has_resumed_since(lapse.end)) {
             let began = lapse.start.min(lease_end);

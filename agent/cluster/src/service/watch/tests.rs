@@ -1,6 +1,6 @@
 //! Tests what members conclude from their own observations and from each other's reports.
 
-mod starts;
+mod unseen;
 
 use super::*;
 use crate::{

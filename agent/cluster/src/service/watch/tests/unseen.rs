@@ -1,4 +1,4 @@
-//! Starts during which clients may be served: lossless moves and adoptions.
+//! Times in which clients may have been served unseen: lossless moves, adoptions and hangs.
 
 use super::*;
 use crate::{
@@ -33,4 +33,18 @@ fn a_lapse_during_an_adoption_does_not_make_the_rest_of_it_an_outage() {
     owner.local.resources = Resources::Running;
     owner.observe_after(0);
     assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(5), at_most: None }]);
+}
+
+#[test]
+fn a_lease_that_is_recomputed_after_a_hang_says_nothing_about_the_hang() {
+    let mut owner = Member::new(A);
+    let recomputed = Instant::from_nanos(owner.bench.now + 10 * MILLISECOND);
+    owner.bench.pass_ms(600);
+    let what = VotersEntry::Lease(20 * MILLISECOND);
+    owner.bench.apply(&Entry::Voters { last: owner.bench.core.state().change.index, what, reason: None });
+    owner
+        .watch
+        .observe(&Observation { lease_end: recomputed, ..observation(&owner.bench) }, |_, _| owner.local.clone());
+    assert_eq!(owner.observe_after(0), Service::Serving);
+    assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(0), at_most: Some(ms(600)) }]);
 }
