@@ -28,6 +28,7 @@ pub struct Watch {
     last: Option<LastObservation>,
     /// Until this instant, the messages that arrive may have waited while this member was paused.
     behind_until: Instant,
+    has_lost_lease: bool,
     /// The contact with each peer. When it changes, that peer may have missed a report.
     contacts: Vec<Contact>,
     repeat_at: Instant,
@@ -88,6 +89,7 @@ impl Watch {
             was_started: self.last.is_some_and(|last| last.was_started),
             is_behind: seen.now < self.behind_until,
             has_new_electorate: self.last.is_some_and(|last| last.change != seen.core.state().change.index),
+            has_lost_lease: std::mem::take(&mut self.has_lost_lease),
             lease_lapse: self.lease_lapse(seen),
         };
         for (id, group) in &mut self.groups {
@@ -119,9 +121,10 @@ impl Watch {
         }
     }
 
-    /// Notes the very first owner of a group. The cluster state alone does not tell its start, which
+    /// Notes a lapse of the lease, and the very first owner of a group. The cluster state alone does not tell its start, which
     /// ends no outage, from a start after a power cut.
     pub fn on_cluster_event(&mut self, event: &ClusterEvent) {
+        self.has_lost_lease |= matches!(event, ClusterEvent::LeaseExpired);
         if let ClusterEvent::OwnerChanged { group, from: None, cause: Cause::Initial, .. } = event
             && let Some(group) = self.groups.get_mut(group)
         {

@@ -105,6 +105,11 @@ impl GroupWatch {
             self.ledger.count_down(lease_end, seen.now, Certainty::Presumed);
         } else if !elapsed.is_behind {
             self.ledger.extend_service(seen.now);
+        } else if elapsed.has_lost_lease {
+            // It has expired at some time during the hang.
+            self.ledger.lose_sight();
+            self.ledger.count_unseen(seen.now.since(elapsed.since));
+            self.ledger.explain(&format!("{} lost its lease", seen.me().name()));
         }
     }
 

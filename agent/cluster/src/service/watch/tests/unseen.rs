@@ -48,3 +48,11 @@ fn a_lease_that_is_recomputed_after_a_hang_says_nothing_about_the_hang() {
     assert_eq!(owner.observe_after(0), Service::Serving);
     assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(0), at_most: Some(ms(600)) }]);
 }
+
+#[test]
+fn a_lapse_during_a_hang_is_reported_although_the_lease_has_returned_at_once() {
+    let mut owner = Member::new(A);
+    owner.watch.on_cluster_event(&ClusterEvent::LeaseExpired);
+    assert_eq!(owner.observe_after(900), Service::Serving);
+    assert_eq!(owner.downtimes(), [Downtime::Unknown { at_least: ms(0), at_most: Some(ms(900)) }]);
+}
