@@ -13,6 +13,7 @@ use crate::{
     health::{eligibility::is_eligible, overload},
     ids::{GroupId, MILLISECOND, Nanos, VoterId},
     placement::BetterNode,
+    reachability::Finding,
     settings::GroupSettings,
     step::context::Context,
     time::Instant,
@@ -96,11 +97,11 @@ impl AutomaticMoves {
     }
 }
 
-/// Whether the owner is cut off, and will leave for a node with better evidence than `preferred` has.
+/// Whether the owner's link is silent, so that it will leave for a node with better evidence than `preferred` has.
 fn has_safer_refuge(ctx: &Context<'_>, group: &GroupSettings, preferred: VoterId) -> bool {
     let verdict = |node| ctx.finding(&group.id, node).verdict();
     let owner = ctx.state.groups.get(&group.id).and_then(|state| state.owner);
-    owner.is_some_and(|owner| ctx.is_cut_off(&group.id, owner))
+    owner.is_some_and(|owner| ctx.finding(&group.id, owner) == Finding::Silent)
         && ctx.state.voters.keys().any(|node| verdict(*node) > verdict(preferred) && is_eligible(ctx, group, *node))
 }
 

@@ -121,8 +121,8 @@ impl Watch {
         }
     }
 
-    /// Notes a lapse of the lease, and the very first owner of a group. The cluster state alone does not tell its start, which
-    /// ends no outage, from a start after a power cut.
+    /// Notes a lapse of the lease, and the very first owner of a group. The cluster state alone does not tell that
+    /// start, which ends no outage, from a start after a power cut.
     pub fn on_cluster_event(&mut self, event: &ClusterEvent) {
         self.has_lost_lease |= matches!(event, ClusterEvent::LeaseExpired);
         if let ClusterEvent::OwnerChanged { group, from: None, cause: Cause::Initial, .. } = event

@@ -41,8 +41,8 @@ use baton_netlink::{
     side::{Kind, SideSocket},
 };
 
-/// The time between checks, unless all is well. A replacement address is used at the second check that finds it, because a
-/// network manager may be about to restore the old one.
+/// The time between checks, unless all is well. A replacement address is used at the second check that finds it,
+/// because a network manager may be about to restore the old one.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A notice that is this much older than its sender's heartbeats is a replay.
 const NOTICE_LIFETIME: Nanos = 2_000 * MILLISECOND;
