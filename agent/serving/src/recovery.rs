@@ -212,11 +212,9 @@ impl Component for ConnectionRecovery {
         };
         let incarnation = |peer| Some((peer, snapshot.core.report_of(peer)?.incarnation));
         let peers: BTreeMap<_, _> = snapshot.peers().filter(can_receive).filter_map(incarnation).collect();
-        // Only a node with BPF has forwarding paths, but they may lead to a node without it.
-        let has_bpf = |peer: VoterId| snapshot.core.report_of(peer).is_some_and(|report| report.steers != 0);
-        let lacks_late_syns = |peer: &VoterId| {
-            snapshot.view.steers == 0 || !has_bpf(*peer) || !snapshot.supports(*peer, Protocol::LATE_SYNS)
-        };
+        // A forwarding path shows that both nodes have BPF.
+        let lacks_late_syns =
+            |peer: &VoterId| snapshot.view.steers & peer.bit() == 0 || !snapshot.supports(*peer, Protocol::LATE_SYNS);
         if !peers.is_empty() {
             self.recovery.set_needs_relay(peers.keys().any(lacks_late_syns));
         }

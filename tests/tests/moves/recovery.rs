@@ -157,14 +157,23 @@ fn connect_during(
 fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> Result<()> {
     let _lock = Exclusive::take()?;
     let resource = "[[group.resource]]\nname = \"held\"\nkind = \"script\"\ncommand = \"{lab}/held\"\n";
-    for has_bpf in [true, false] {
+    for without_bpf in [None, Some("lb1"), Some("lb2")] {
         let mut baton = agents().with_haproxy("").with_resources(resource).with_script("held", HELD_STOP);
-        if !has_bpf {
-            baton = baton.without_bpf("lb2").with_group_settings("prefer = { lb1 = 100 }");
+        if let Some(node) = without_bpf {
+            baton = baton.without_bpf(node);
         }
         let builder = Scene::builder(Spec::standard("recovery-relay"))?.with_load(Proxied::BySystem);
         let mut scene = builder.start(Box::new(baton))?;
-        let owner = scene.wait_until_steady(TIMEOUT)?;
+        let mut owner = scene.wait_until_steady(TIMEOUT)?;
+        if without_bpf.is_some() && owner != 0 {
+            Baton::move_group(&scene.lab, &scene.lab.nodes[0], GROUP, "lb1", &["--force"])?;
+            wait::until(TIMEOUT, "the move", || Ok(scene.wire.answering(VIP4.into(), 60_000_000) == [0]))?;
+            owner = scene.wait_until_steady(TIMEOUT)?;
+        }
+        let forwarding = if without_bpf.is_some() { "none" } else { "direct" };
+        Baton::wait_for_status(&scene.lab, &scene.lab.nodes[owner], "the forwarding path", |status| {
+            status["voters"][1 - owner]["forwarding"] == forwarding
+        })?;
         let stopping = scene.lab.dir().path().join("stopping");
         let crash = |scene: &mut Scene| {
             fs::write(stopping.with_file_name("hold"), "")?;
@@ -172,7 +181,8 @@ fn clients_that_reconnect_before_the_vip_has_moved_need_no_retransmission() -> R
             wait::until(TIMEOUT, "the group to stop", || Ok(stopping.exists()))
         };
         connect_during(&mut scene, crash, |_| Ok(fs::remove_file(&stopping)?))?;
-        let message = if has_bpf { "accepted connection attempts" } else { "relayed connection attempts" };
+        let message =
+            if without_bpf.is_none() { "accepted connection attempts" } else { "relayed connection attempts" };
         wait::until(TIMEOUT, message, || Ok(scene.system.logs().contains(message)))?;
     }
     Ok(())

@@ -54,6 +54,7 @@ pub enum Forwarding {
     NoTunnelInterface,
     PeerHasNoTunnel,
     NoBpf,
+    PeerHasNoBpf,
 }
 
 impl Forwarding {
@@ -74,6 +75,7 @@ impl Forwarding {
                 "heartbeats are not handled in BPF on this machine, so open connections cannot be forwarded and will \
                  break during a move"
             }
+            Self::PeerHasNoBpf => "the peer runs without BPF, so it cannot receive forwarded connections",
         };
         Some(Obstacle { why, permanent: !matches!(self, Self::Testing | Self::NoHeartbeats) })
     }
@@ -168,11 +170,12 @@ impl Steering {
                 tables.steering().set_needs_proof(peer.id, number, returns_probes || !link.is_adjacent);
             }
             let links = self.rank_links(peer, heartbeats, quality);
-            let takes_offloads = core.report_of(peer.id).is_some_and(|report| report.protocol >= Protocol::LATE_SYNS);
-            let plan = Plan { takes_offloads, ..self.plan(peer, &links, tables) };
+            let is_earlier = core.report_of(peer.id).map(|report| report.protocol < Protocol::LATE_SYNS);
+            let plan = Plan { takes_offloads: is_earlier == Some(false), ..self.plan(peer, &links, tables) };
             let is_probed = returns_probes && peer.vips != [None; 2];
             forwarder.set_plan(peer.id, if is_probed { plan } else { Plan::default() });
-            let (state, path) = self.select(peer.id, &plan, &links, is_probed.then_some(&**findings));
+            let (state, path) =
+                self.select(peer.id, &plan, &links, is_probed.then_some(&**findings), is_earlier == Some(true));
             tables.steering().set_path(peer.id, path);
             if state == Forwarding::Testing || state.obstacle().is_none() {
                 mask |= peer.id.bit();
@@ -213,13 +216,14 @@ impl Steering {
         plan
     }
 
-    /// `findings` is `None` for a peer that is not probed.
+    /// `findings` is `None` for a peer that is not probed. Unless its version `is_earlier`, such a peer has no BPF.
     fn select(
         &self,
         peer: VoterId,
         plan: &Plan,
         links: &[usize],
         findings: Option<&Findings>,
+        is_earlier: bool,
     ) -> (Forwarding, Option<PeerPath>) {
         if links.is_empty() {
             return (Forwarding::NoHeartbeats, None);
@@ -230,6 +234,9 @@ impl Steering {
         let mut direct = links.iter().copied().filter(|link| plan.direct[*link].is_some());
         let over_link = |link: usize| (Forwarding::Link(link), plan.direct[link].map(|candidate| candidate.path));
         let Some(findings) = findings else {
+            if !is_earlier {
+                return (Forwarding::PeerHasNoBpf, None);
+            }
             // An agent of an earlier version returns no probes, so a link to it has to be trusted.
             return direct.next().map_or((Forwarding::PeerHasNoTunnel, None), over_link);
         };
