@@ -38,6 +38,7 @@ const SETTLE: Duration = Duration::from_secs(10);
 /// The load for the connection tracking: 200 connections per second, each for 30 ms.
 const CONNECTION_INTERVAL: Duration = Duration::from_millis(5);
 const OPEN_CONNECTIONS: usize = 6;
+const RESIDENT_TARGET_MIB: f64 = 20.0;
 
 /// Options of `idle`.
 #[derive(clap::Args)]
@@ -85,15 +86,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let (mut table, mut rows, mut idle) = (Table::new(), Vec::new(), Vec::new());
     table.load_preset(UTF8_FULL_CONDENSED);
     table.set_header(["role", "CPU, % of one core", "resident, MiB", "wake-ups/s", "frames/s"]);
-    for (n, (role, _)) in members.iter().enumerate() {
+    for (n, (role, machine)) in members.iter().enumerate() {
         let own: Vec<Usage> = trials.iter().map(|trial| trial[n]).collect();
         let usage = summarize(&own).context("no trials")?;
         let Usage { cpu_percent, resident_mib, wakeups, frames, .. } = usage;
         let figures = [(cpu_percent, 2), (resident_mib, 1), (wakeups, 0), (frames, 0)];
         table.add_row([role.to_string()].into_iter().chain(figures.map(|(it, decimals)| format!("{it:.decimals$}"))));
         rows.push(json!({
-            "role": role, "cpu_percent": cpu_percent, "resident_mib": resident_mib, "trials": own,
-            "wakeups": wakeups, "frames": frames,
+            "machine": machine.name, "role": role, "cpu_percent": cpu_percent, "resident_mib": resident_mib,
+            "trials": own, "wakeups": wakeups, "frames": frames,
         }));
         idle.push(usage);
     }
@@ -114,10 +115,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if let Some(programs) = programs_per_packet(members[0].1)? {
         counts.add("owner: programs per packet", programs as f64, 1.0);
     }
+    counts.add("owner: resident MiB", idle[0].resident_mib, RESIDENT_TARGET_MIB);
     counts.add("owner: CPU, as a multiple of keepalived's", idle[0].cpu_percent / idle[agents].cpu_percent, 1.0);
     eprintln!("{table}\n{counts}\nThe targets apply to the default profile.");
     if arguments.json {
-        writeln!(std::io::stdout(), "{}", json!({ "profile": arguments.profile, "rows": rows, "counts": counts }))?;
+        let targets = json!({ "cpu_percent": idle[agents].cpu_percent, "resident_mib": RESIDENT_TARGET_MIB });
+        let all = json!({ "profile": arguments.profile, "rows": rows, "counts": counts, "targets": targets });
+        writeln!(std::io::stdout(), "{all}")?;
     }
     Ok(())
 }
