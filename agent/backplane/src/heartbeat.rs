@@ -309,6 +309,9 @@ impl HeartbeatLoop {
         let rest = self.shared.rest.load(Relaxed);
         let holds_lease = reported_lease_end(self.tables.lease_end(), rest) > now;
         let leader = self.shared.leader.load(Relaxed) as u8;
+        if now <= self.shared.progress_until.load(Relaxed) {
+            self.shared.progress.fetch_add(1, Relaxed);
+        }
         let fields = HeartbeatFields {
             incarnation: Some(self.config.incarnation),
             flags: if holds_lease { wire::FLAG_LEASE } else { 0 }

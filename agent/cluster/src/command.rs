@@ -129,6 +129,13 @@ pub enum Command {
     Abort(String),
 }
 
+impl Command {
+    /// Whether an idle member gives this command from time to time.
+    pub const fn is_routine(&self) -> bool {
+        matches!(self, Self::Send { .. } | Self::Pair(PairCommand::Network(_)))
+    }
+}
+
 /// How a drain ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum DrainKind {

@@ -222,6 +222,11 @@ fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
 }
 
 impl Report {
+    /// Whether this says the same as an earlier report. The applied index does not count, because heartbeats carry it.
+    pub fn repeats(&self, earlier: &Self) -> bool {
+        *self == Self { sequence: self.sequence, applied: self.applied, sent_at: self.sent_at, ..earlier.clone() }
+    }
+
     pub fn veto(&self, group: &GroupId) -> Option<Veto> {
         self.vetoes.iter().find(|(id, _)| id == group).map(|(_, veto)| *veto)
     }

@@ -19,6 +19,8 @@ use crate::{
 const RESEND_INTERVAL: Nanos = 100 * MILLISECOND;
 /// The interval in an idle cluster. A cluster counts as idle after this long without a change.
 const IDLE_RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
+/// An idle voter steps at least this often, so its report needs no wake-up of its own.
+const IDLE_SLACK: Nanos = 310 * MILLISECOND;
 
 /// A voter whose reports have been missing for this long is not connected.
 pub(super) const OVERDUE: Nanos = 5 * IDLE_RESEND_INTERVAL / 2;
@@ -40,18 +42,16 @@ impl Reporter {
     pub(super) fn step(&mut self, ctx: &Context<'_>, report: Report, out: &mut StepOutput<'_>) -> Report {
         let known = ctx.reports.get(&ctx.me());
         let report = Report { sequence: self.sequence, ..report };
-        // A new applied index does not count as a change, because heartbeats carry the indexes.
-        let changed =
-            known.is_none_or(|k| Report { applied: report.applied, sent_at: report.sent_at, ..k.clone() } != report);
+        let changed = known.is_none_or(|known| !report.repeats(known));
         // A peer that has restarted has lost all reports.
         let starts = ctx.view.peers.values().fold(0, |sum: Incarnation, peer| sum.wrapping_add(peer.incarnation));
         if std::mem::replace(&mut self.latest, (report.applied, starts)) != self.latest || changed {
             self.latest_at = ctx.now;
             self.due = self.due.min(ctx.now + RESEND_INTERVAL);
         }
+        let is_idle = ctx.now >= self.latest_at + IDLE_RESEND_INTERVAL;
         let report = if changed || ctx.now >= self.due {
             self.sequence += 1;
-            let is_idle = ctx.now >= self.latest_at + IDLE_RESEND_INTERVAL;
             self.due = ctx.now + if is_idle { IDLE_RESEND_INTERVAL } else { RESEND_INTERVAL };
             let report = Report { sequence: self.sequence, ..report };
             for to in ctx.others() {
@@ -61,7 +61,7 @@ impl Reporter {
         } else {
             report
         };
-        out.wake_at(self.due);
+        out.wake_at(self.due + if is_idle { IDLE_SLACK } else { 0 });
         report
     }
 }

@@ -51,6 +51,9 @@ pub trait Datapath {
     /// Increases the progress counter in the heartbeats.
     fn show_progress(&mut self);
 
+    /// Keeps increasing the progress counter until this time, while the node sleeps.
+    fn show_progress_until(&mut self, until: Nanos);
+
     /// Sets the configuration digest that the heartbeats carry.
     fn set_digest(&mut self, digest: u32);
 

@@ -1,5 +1,7 @@
 //! The event loop: take inputs, read a view, step the core, execute its commands, and wait.
 
+mod waiting;
+
 use std::{collections::BTreeMap, mem, vec};
 
 use baton_cluster::{
@@ -28,11 +30,6 @@ const STEPS_MAX: usize = 64;
 const BATCH_MAX: usize = 1_024;
 /// If the core's view is older than this, the core is stepped before it gets an input.
 const FRESH_VIEW: Nanos = MILLISECOND;
-/// A member on which nothing has happened for this long is idle.
-const IDLE_AFTER: Nanos = 2_000 * MILLISECOND;
-/// The longest time between two steps of an idle member. After 250 ms or more without a snapshot, the
-/// downtime accounting may assume that the member was paused.
-const IDLE_STEP: Nanos = 240 * MILLISECOND;
 
 /// The result of [`Node::turn`].
 #[derive(Debug, PartialEq, Eq)]
@@ -79,8 +76,9 @@ pub struct Node {
     pace: Pace,
     woke_at: Nanos,
     inputs_from: Nanos,
-    /// When the core last did more than send a message, or the heartbeats last showed a change.
+    /// When the core last gave more than a routine command, or the heartbeats last showed a change.
     active_at: Nanos,
+    has_news: bool,
     #[cfg(feature = "mutations")]
     accepts_stale_view: bool,
 }
@@ -103,6 +101,7 @@ impl Node {
             woke_at: now,
             inputs_from: 0,
             active_at: now,
+            has_news: false,
             #[cfg(feature = "mutations")]
             accepts_stale_view: false,
         }
@@ -156,44 +155,13 @@ impl Node {
         turn.unwrap_or_else(|reason| Turn::Exit(Exit::Failed(reason)))
     }
 
-    /// Records that the datapath has ended the wait.
-    pub fn on_heartbeat_change(&mut self, now: Nanos) {
-        self.active_at = now;
-    }
-
-    /// May be called at [`Wait::deadline`] in place of [`Self::turn`]. If the member is idle and only needs to
-    /// show progress, this does so without a step, and returns the next deadline.
-    pub fn keep_waiting(&self, io: &mut Io<impl Platform>) -> Option<Nanos> {
-        let now = io.clock.now();
-        if !self.is_idle(now) || !io.datapath.wakes_before_expiry() {
-            return None;
-        }
-        let hangs = self.view.peers.values().map(|peer| peer.progress_changed_at + self.core.hang_timeout_ns());
-        let deadlines = hangs.chain(self.core.next_deadline_except_expiries()).chain(self.lifecycle.deadline());
-        let step_at = deadlines.fold(self.view.now + IDLE_STEP, Nanos::min);
-        if now >= step_at {
-            return None;
-        }
-        io.datapath.show_progress();
-        Some(step_at.min(now + self.progress_interval()))
-    }
-
-    fn is_idle(&self, now: Nanos) -> bool {
-        now >= self.active_at + IDLE_AFTER
-    }
-
-    /// The progress counter must increase well before the other members consider the agent hung. By default,
-    /// every second increase coincides with an [`IDLE_STEP`].
-    fn progress_interval(&self) -> Nanos {
-        self.core.settings().timing.hang_timeout_ns * 3 / 10
-    }
-
     fn wake(&mut self, io: &mut Io<impl Platform>) -> Result<(), String> {
         self.woke_at = io.clock.now();
         if self.woke_at >= self.inputs_from
             && let Some(input) = io.components.next_input(&self.core)
         {
             self.pace.took_inputs();
+            self.has_news |= !self.is_routine(&input);
             if !self.is_view_stale(self.woke_at) {
                 self.take_batch(io, input)?;
             } else if !(self.is_idle(self.woke_at) && matches!(input, Input::Wake)) {
@@ -219,6 +187,7 @@ impl Node {
         for _ in 1..BATCH_MAX {
             let next = (io.clock.now() <= until).then(|| io.components.next_input(&self.core));
             let Some(input) = next.flatten() else { break };
+            self.has_news |= !self.is_routine(&input);
             self.take(io, input)?;
         }
         Ok(())
@@ -336,7 +305,7 @@ impl Node {
     }
 
     fn execute(&mut self, io: &mut Io<impl Platform>, command: Command) -> Result<(), String> {
-        if !matches!(command, Command::Send { .. }) {
+        if !command.is_routine() {
             self.active_at = self.woke_at;
         }
         match command {
@@ -430,16 +399,6 @@ impl Node {
         self.lifecycle.end_adoption();
         self.core.forget_adopted(io.clock.now());
         io.datapath.abandon_adoption(helper_exited);
-    }
-
-    fn next_wait(&mut self, now: Nanos, woken_before_expiry: bool) -> Wait {
-        self.pace.worked(self.woke_at, now);
-        self.inputs_from = now + self.pace.pause(now, self.core.hold_ns() / 4);
-        let core =
-            if woken_before_expiry { self.core.next_deadline_except_expiries() } else { self.core.next_deadline() };
-        let progress = now + self.progress_interval();
-        let deadline = [core, self.lifecycle.deadline()].into_iter().flatten().fold(progress, Nanos::min);
-        Wait { deadline, inputs_from: self.inputs_from }
     }
 }
 

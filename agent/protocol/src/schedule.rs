@@ -59,13 +59,15 @@ pub struct Schedule {
     alert_until: Nanos,
     /// This member rests from then on.
     calm_from: Nanos,
+    /// When it next leaves out a rest.
+    sample_at: Nanos,
 }
 
 impl Schedule {
     /// Continues after the heartbeats with the number `sequence`.
     pub const fn new(peers: usize, links: usize, sequence: u64) -> Self {
         let paths = (peers * links) as u64;
-        Self { peers: peers as u64, paths, sent: sequence * paths, alert_until: 0, calm_from: Nanos::MAX }
+        Self { peers: peers as u64, paths, sent: sequence * paths, alert_until: 0, calm_from: Nanos::MAX, sample_at: 0 }
     }
 
     /// Returns the highest sequence number that any path has had.
@@ -97,15 +99,18 @@ impl Schedule {
     /// Postpones the rest. This must be called at each tick at which the member may not rest, or sees a change.
     pub const fn disturb(&mut self, now: Nanos, interval: Nanos) {
         self.calm_from = now + CALM_INTERVALS * interval;
+        self.sample_at = self.calm_from + ALERT_TIME;
     }
 
     /// Returns the time until the next tick. That tick can be half an interval late, and must precede `expiry`, the
     /// first end of a hold.
-    pub fn pause(&self, now: Nanos, interval: Nanos, expiry: Nanos) -> Nanos {
+    pub fn pause(&mut self, now: Nanos, interval: Nanos, expiry: Nanos) -> Nanos {
+        if now < self.calm_from {
+            return interval;
+        }
         // After a rest, a late acknowledgment looks like a prompt one. One rest per second is therefore left out.
-        let is_sample =
-            (now - self.calm_from.min(now)) % ALERT_TIME >= ALERT_TIME.saturating_sub(ROUND_INTERVALS * interval);
-        if now < self.calm_from || is_sample {
+        if now >= self.sample_at {
+            self.sample_at = now + ALERT_TIME;
             return interval;
         }
         (expiry.saturating_sub(now + interval / 2 + 1) / interval).clamp(1, ROUND_INTERVALS) * interval
@@ -194,7 +199,7 @@ mod tests {
         assert_eq!([run(tick(21), true), run(tick(25), true)], [(2, [4, 3, 1]); 2]);
         assert_eq!([run(Tick { has_news: true, ..tick(30) }, true).1, run(tick(49), true).1], [[1, 1, 1]; 2]);
         assert_eq!(run(tick(50), true).1, [4, 3, 1]);
-        assert_eq!([145, 146, 149, 150].map(|it| run(tick(it), true).1[0]), [4, 1, 1, 4]);
+        assert_eq!([146, 150, 151, 155].map(|it| run(tick(it), true).1[0]), [4, 1, 4, 4]);
         assert_eq!([run(tick(190), false).1, run(tick(289), true).1], [[1, 1, 1]; 2]);
     }
 

@@ -20,7 +20,7 @@
 //! to L. `election_timeout_min` must be smaller and has no other effect, because Baton sets its own
 //! request timeouts (see [`super::types::Runtime`]).
 //!
-//! **The tick** is one and a half heartbeat intervals, and wakes the thread twice per second.
+//! **The tick** is one and a half heartbeat intervals, and wakes the thread every six seconds.
 //! [`super::pulse`] adds heartbeats after a change.
 
 use openraft::{Config, SnapshotPolicy};
@@ -28,7 +28,7 @@ use openraft::{Config, SnapshotPolicy};
 use baton_types::ids::{MILLISECOND, Nanos};
 
 /// The minimum interval of Raft's heartbeats in an idle cluster.
-const HEARTBEAT_MS: u64 = 330;
+const HEARTBEAT_MS: u64 = 4_000;
 /// The default number of entries between snapshots.
 const SNAPSHOT_ENTRIES: u64 = 1024;
 /// The number of entries that are kept although a snapshot covers them, so that a briefly absent

@@ -21,6 +21,8 @@ pub struct HeartbeatState {
     pub new_sockets: std::sync::Mutex<Option<Vec<super::PeerSocket>>>,
     /// The progress counter, which increases while the core is running.
     pub progress: AtomicU32,
+    /// Until this time, the thread increases the counter for a core that sleeps.
+    pub progress_until: AtomicU64,
     /// The Raft leader that the core knows, or 0.
     pub leader: AtomicU32,
     /// The Raft term.

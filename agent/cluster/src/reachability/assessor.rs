@@ -26,8 +26,8 @@ use crate::{
 /// The shortest and the longest time between two assessments.
 const INTERVAL_MIN: Duration = Duration::from_millis(20);
 const INTERVAL_MAX: Duration = Duration::from_millis(125);
-/// While all is well, the readings of an idle core arrive more often than this, so no timer is needed.
-const CALM_INTERVAL: Duration = Duration::from_millis(250);
+/// The time while all is well. Lost heartbeats and the findings of other members cause an assessment at once.
+const CALM_INTERVAL: Duration = Duration::from_millis(500);
 /// The time between two queries of the routing daemon.
 const DAEMON_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -62,11 +62,6 @@ impl Assessor {
     /// An interface, an address or a route has changed.
     pub fn on_network_changed(&mut self, now: Instant) {
         self.probes.repeat_soon(now);
-        self.is_outdated = true;
-    }
-
-    /// Something else that the [`Host`] reports may have changed.
-    pub fn on_host_changed(&mut self) {
         self.is_outdated = true;
     }
 
@@ -140,9 +135,10 @@ impl Assessor {
 
     pub fn update(&mut self, now: Instant, host: &dyn Host) -> Vec<Action> {
         let mut actions = Vec::new();
-        if now >= self.assessed_at + INTERVAL_MIN {
+        // An assessment that comes too soon is made up for.
+        self.is_outdated = now < self.assessed_at + INTERVAL_MIN;
+        if !self.is_outdated {
             self.assessed_at = now;
-            self.is_outdated = false;
             self.observe_links(now, host);
             self.begin_examinations(now, host, &mut actions);
             let findings = self.step_groups(now, host, &mut actions);

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, io, sync::Arc};
 
-use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc, watch},
+    task::coop,
+};
 use tracing::warn;
 
 use super::{Action, Bulletin, Component, Context, Event, Facts, Sources, facts::GroupFacts};
@@ -20,7 +23,7 @@ use crate::{
     service_watch::ServiceWatch,
 };
 use baton_cluster::{
-    ids::{GroupId, Nanos},
+    ids::{GroupId, MILLISECOND, Nanos},
     service::Service,
 };
 use baton_host::{clock, tasks, timer::Timer, workers};
@@ -31,6 +34,8 @@ use baton_telemetry::{recorder::Recorder, run::GroupRun};
 /// The most updates in flight. If the queue is full, the core thread skips snapshots and keeps the
 /// events and calls for a later one.
 const UPDATES_MAX: usize = 16;
+/// The longest time for which an update without news waits.
+const IDLE_WAIT: Nanos = 1_000 * MILLISECOND;
 
 /// A function that another thread runs on the components; see [`NodeHandle::call`].
 pub type Call = Box<dyn FnOnce(&mut Components, &mut Context<'_>) + Send>;
@@ -40,6 +45,13 @@ pub struct Update {
     pub snapshot: Arc<Snapshot>,
     pub events: Vec<(Nanos, Event)>,
     pub calls: Vec<(Call, OwnedSemaphorePermit)>,
+}
+
+/// The way to the components' thread, which exits when this is dropped.
+pub struct Updates {
+    pub queue: mpsc::Sender<Update>,
+    /// Wakes the thread, which the queue does not.
+    pub news: watch::Sender<()>,
 }
 
 pub struct Components {
@@ -92,25 +104,26 @@ impl Components {
     }
 }
 
-/// Starts the thread, which exits when the returned sender is dropped. It passes each snapshot on
-/// to `subscribers` once the components have handled it.
+/// Starts the thread. It passes each snapshot on to `subscribers` once the components have handled it.
 pub fn spawn(
     sources: Sources,
     node: NodeHandle,
     recorder: Recorder,
     drains: Drains,
     subscribers: watch::Sender<Option<Arc<Snapshot>>>,
-) -> io::Result<mpsc::Sender<Update>> {
+) -> io::Result<Updates> {
     let runtime = workers::runtime()?;
     let timer = {
         let _context = runtime.enter();
         Timer::new()?
     };
-    let (sender, updates) = mpsc::channel(UPDATES_MAX);
+    let (queue, updates) = mpsc::channel(UPDATES_MAX);
+    let (news, wakes) = watch::channel(());
     let host =
         Host { components: Components::new(sources), runs: Arc::default(), listener: None, node, recorder, drains };
-    workers::COMPONENTS.spawn_once(move || workers::block_on(&runtime, host.run(updates, subscribers, timer)))?;
-    Ok(sender)
+    workers::COMPONENTS
+        .spawn_once(move || workers::block_on(&runtime, host.run(updates, wakes, subscribers, timer)))?;
+    Ok(Updates { queue, news })
 }
 
 struct Host {
@@ -126,25 +139,30 @@ impl Host {
     async fn run(
         mut self,
         mut updates: mpsc::Receiver<Update>,
+        mut news: watch::Receiver<()>,
         subscribers: watch::Sender<Option<Arc<Snapshot>>>,
         timer: Timer,
     ) {
         let mut last: Option<Arc<Snapshot>> = None;
         loop {
-            let deadline = self.components.all().iter().filter_map(|component| component.deadline()).min();
-            // This fails only for an invalid time, and the next snapshot ends the wait in any case.
-            timer.arm(deadline).ok();
-            let Update { snapshot, mut events, calls } = tokio::select! {
-                biased;
-                update = updates.recv() => match update {
-                    Some(update) => update,
-                    None => return,
-                },
-                Ok(()) = timer.fired() => {
-                    let Some(snapshot) = last.clone() else { continue };
-                    Update { snapshot, events: Vec::new(), calls: Vec::new() }
+            let mut is_due = false;
+            if updates.is_empty() {
+                let deadlines = self.components.all().into_iter().filter_map(|component| component.deadline());
+                // This fails only for an invalid time, and the next news end the wait in any case.
+                timer.arm(Some(deadlines.fold(clock::now() + IDLE_WAIT, Nanos::min))).ok();
+                tokio::select! {
+                    biased;
+                    changed = news.changed() => if changed.is_err() && updates.is_empty() { return },
+                    Ok(()) = timer.fired() => is_due = true,
                 }
+            }
+            let repeat =
+                || Some(Update { snapshot: last.clone().filter(|_| is_due)?, events: Vec::new(), calls: Vec::new() });
+            let Some(Update { snapshot, mut events, calls }) = updates.try_recv().ok().or_else(repeat) else {
+                continue;
             };
+            // The tasks of this thread run between two updates too.
+            coop::consume_budget().await;
             let previous = last.replace(Arc::clone(&snapshot));
             let is_new = previous.as_ref().is_none_or(|previous| !Arc::ptr_eq(previous, &snapshot));
             if previous.is_none_or(|previous| !Arc::ptr_eq(&previous.active.config, &snapshot.active.config)) {
@@ -152,6 +170,11 @@ impl Host {
             }
             for (at, event) in &events {
                 self.handle(&snapshot, *at, event);
+            }
+            if events.is_empty() && calls.is_empty() && !updates.is_empty() {
+                // Only the accounting of downtime needs every snapshot.
+                self.with_context(&snapshot, clock::now(), |components, context| components.service.update(context));
+                continue;
             }
             self.with_context(&snapshot, clock::now(), |components, context| {
                 components.all().into_iter().for_each(|component| component.update(context));

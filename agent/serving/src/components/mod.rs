@@ -12,7 +12,7 @@ pub mod testing;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-pub(crate) use self::host::{Call, Update, spawn};
+pub(crate) use self::host::{Call, Update, Updates, spawn};
 pub use self::{
     board::Board,
     facts::{Bulletin, Facts, Sources},

@@ -231,6 +231,10 @@ impl Datapath for KernelDatapath {
         self.heartbeats.progress.fetch_add(1, Relaxed);
     }
 
+    fn show_progress_until(&mut self, until: Nanos) {
+        self.heartbeats.progress_until.store(until, Relaxed);
+    }
+
     fn set_digest(&mut self, digest: u32) {
         self.heartbeats.digest.store(digest, Relaxed);
     }

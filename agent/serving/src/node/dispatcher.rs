@@ -7,12 +7,12 @@ use std::{
     time::Duration,
 };
 
-use tokio::{sync::mpsc, time::timeout};
+use tokio::time::timeout;
 use tracing::warn;
 
 use super::{Inbox, Parts, Snapshot, handle::Envelope, log::RaftLog, transport::ChannelTransport};
 use crate::{
-    components::{Event, Update},
+    components::{Event, Update, Updates},
     fencing::pair::PairFencer,
     groups::{Groups, Translation},
     network::ports::Ports,
@@ -77,7 +77,7 @@ impl Dispatcher {
         fencer: PairFencer,
         log: &RaftLog,
         transport: &ChannelTransport,
-        updates: mpsc::Sender<Update>,
+        updates: Updates,
     ) -> Self {
         parts.node.exchange.channel.get_or_init(|| Arc::downgrade(&transport.channel()));
         Self {
@@ -126,13 +126,18 @@ impl Dispatcher {
         clock::now() >= self.publisher.overdue_at
     }
 
-    /// Sends a snapshot and the pending events, unless the components' thread is behind.
-    pub fn publish(&mut self, capture: impl FnOnce() -> Snapshot) {
+    /// Sends a snapshot and the pending events, unless the components' thread is behind. A snapshot without news
+    /// waits until that thread wakes for another reason.
+    pub fn publish(&mut self, has_news: bool, capture: impl FnOnce() -> Snapshot) {
         let Publisher { updates, events, calls, next_at, overdue_at } = &mut self.publisher;
         let began = clock::now();
-        if let Ok(permit) = updates.try_reserve() {
+        let has_news = has_news || !events.is_empty() || !calls.is_empty();
+        if let Ok(permit) = updates.queue.try_reserve() {
             let (events, calls) = (std::mem::take(events), std::mem::take(calls));
             permit.send(Update { snapshot: Arc::new(capture()), events, calls });
+        }
+        if has_news {
+            updates.news.send_replace(());
         }
         let now = clock::now();
         *next_at = now + ((now - began) * SNAPSHOT_SHARE).min(SNAPSHOT_DELAY_MAX);
@@ -143,7 +148,7 @@ impl Dispatcher {
     pub async fn finish(&mut self, snapshot: Snapshot) {
         let mut handled = self.inbox.snapshots.subscribe();
         let now = snapshot.now();
-        self.publish(|| snapshot);
+        self.publish(true, || snapshot);
         drop(
             timeout(FINISH_TIMEOUT, handled.wait_for(|last| last.as_ref().is_some_and(|last| last.now() >= now))).await,
         );
@@ -259,7 +264,7 @@ impl Components for Dispatcher {
 
 /// What waits for the next snapshot.
 struct Publisher {
-    updates: mpsc::Sender<Update>,
+    updates: Updates,
     events: Vec<(Nanos, Event)>,
     calls: Vec<(crate::components::Call, tokio::sync::OwnedSemaphorePermit)>,
     /// The earliest time of the next snapshot.

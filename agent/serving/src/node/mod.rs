@@ -275,8 +275,9 @@ async fn run(
             ));
             std::process::abort();
         }
-        timer.arm(Some(deadline))?;
-        let mut publish_at = Some(io.components.next_snapshot_at());
+        timer.arm(Some(node.extend_wait(io, deadline)))?;
+        // Routine is too rare to need a limit, which would cost another wake-up.
+        let mut publish_at = Some(if node.has_news() { io.components.next_snapshot_at() } else { 0 });
         loop {
             let input = async {
                 sleep_until(inputs_from).await;
@@ -290,25 +291,25 @@ async fn run(
             tokio::select! {
                 biased;
                 () = idle, if publish_at.is_some() => publish_at = None,
-                fired = timer.fired() => {
-                    fired?;
-                    let Some(deadline) = node.keep_waiting(io) else { break };
-                    timer.arm(Some(deadline))?;
-                    continue;
-                }
+                fired = timer.fired() => break fired?,
                 woken = timer::drain(&heartbeat_event) => {
                     node.on_heartbeat_change(clock::now());
                     break woken?;
                 }
                 () = input => break,
             }
-            io.components.publish(|| Snapshot::capture(node, io.datapath.state()));
+            publish(node, io);
         }
         // A loop that is never idle publishes snapshots anyway.
         if publish_at.is_some() && io.components.is_snapshot_overdue() {
-            io.components.publish(|| Snapshot::capture(node, io.datapath.state()));
+            publish(node, io);
         }
     }
+}
+
+fn publish(node: &mut Node, io: &mut Io<Linux>) {
+    io.components.publish(node.has_news(), || Snapshot::capture(node, io.datapath.state()));
+    node.clear_news();
 }
 
 async fn sleep_until(instant: u64) {

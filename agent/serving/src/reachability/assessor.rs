@@ -66,21 +66,17 @@ impl Component for Assessor {
             Event::ConfigChanged => self.state.on_configured(now, layout(context.snapshot.config())),
             Event::NetworkChanged => self.state.on_network_changed(now),
             Event::GroupStarted(group, epoch) => self.state.on_group_started(now, group, *epoch),
-            Event::Run(..) => self.state.on_host_changed(),
             Event::Examined(observation) => self.on_observation(now, observation),
             Event::Probed(owner, reply) => perform(self.state.on_probed(now, &host, *owner, reply.clone()), context),
-            Event::Peer(from, message) => {
-                self.state.on_host_changed();
-                match &**message {
-                    PeerMessage::ProbeRequest(request) => context.act(Action::Probe(*from, request.clone())),
-                    PeerMessage::ProbeReply(reply) => {
-                        for action in self.state.on_probe_reply(now, &host, *from, reply) {
-                            perform(action, context);
-                        }
+            Event::Peer(from, message) => match &**message {
+                PeerMessage::ProbeRequest(request) => context.act(Action::Probe(*from, request.clone())),
+                PeerMessage::ProbeReply(reply) => {
+                    for action in self.state.on_probe_reply(now, &host, *from, reply) {
+                        perform(action, context);
                     }
-                    _ => {}
                 }
-            }
+                _ => {}
+            },
             _ => {}
         }
     }

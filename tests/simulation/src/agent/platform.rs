@@ -138,6 +138,9 @@ impl Datapath for Simulated<'_, '_> {
         self.0.borrow_mut().kernel(|kernel| kernel.control.token += 1);
     }
 
+    /// A simulated node does not extend its waits.
+    fn show_progress_until(&mut self, _: Nanos) {}
+
     /// Simulated heartbeats carry no digest, so safety is shown not to depend on it.
     fn set_digest(&mut self, _: u32) {}
 

@@ -243,6 +243,6 @@ fn a_change_brings_the_next_assessment_forward() {
     assert_eq!(Assessor::default().deadline(), None);
     let mut node = Node::new(A, arp_group());
     assert_eq!(node.assessor.deadline(), Some(node.host.now + CALM_INTERVAL));
-    node.assessor.on_host_changed();
+    node.assessor.update(node.host.now, &node.host);
     assert_eq!(node.assessor.deadline(), Some(node.host.now + INTERVAL_MIN));
 }
