@@ -19,7 +19,7 @@ use crate::{
     beacon,
     claim::Claim,
     error::{NetlinkError, setup_error},
-    packet::{bind, last_errno, open_raw},
+    packet::{bind, bound_interface, last_errno, open_raw},
 };
 
 const ETH_P_ARP: u16 = 0x0806;
@@ -85,6 +85,11 @@ impl Listener {
         let listener = Self::open(index, Family::Arp)?;
         attach_filter(&listener.socket, filter).map_err(setup_error("the listening packet socket's filter"))?;
         Ok(listener)
+    }
+
+    /// Returns false once the interface has been removed, even if another one has got its index.
+    pub fn is_bound(&self) -> bool {
+        bound_interface(&self.socket).is_ok_and(|index| index > 0)
     }
 
     /// Reads up to `limit` frames and calls `each` for every claim. Returns whether more frames may

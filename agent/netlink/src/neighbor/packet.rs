@@ -110,6 +110,16 @@ pub(super) fn bind(socket: &OwnedFd, index: u32, protocol: u16) -> Result<(), Er
     if result < 0 { Err(last_errno()) } else { Ok(()) }
 }
 
+/// Returns the index of a packet socket's interface, which is negative if that has been removed.
+pub(super) fn bound_interface(socket: &OwnedFd) -> Result<c_int, Errno> {
+    // SAFETY: All-zero bytes are a valid `sockaddr_ll`.
+    let mut address = unsafe { mem::zeroed::<libc::sockaddr_ll>() };
+    let mut length = libc::socklen_t::try_from(mem::size_of_val(&address)).map_err(|_| Errno::INVAL)?;
+    // SAFETY: The pointer and length describe a live `sockaddr_ll`, beyond which the kernel does not write.
+    let result = unsafe { libc::getsockname(socket.as_raw_fd(), (&raw mut address).cast(), &raw mut length) };
+    if result < 0 { Err(last_errno()) } else { Ok(address.sll_ifindex) }
+}
+
 /// Sends at most [`SEND_MAX`] frames with sendmmsg(2).
 fn send_many(socket: &OwnedFd, frames: &[Frame]) -> Result<usize, Errno> {
     // SAFETY: All-zero bytes are a valid `iovec` and a valid `mmsghdr`.

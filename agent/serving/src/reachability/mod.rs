@@ -13,6 +13,7 @@ mod neighbor_listener;
 mod new_vips;
 mod readings;
 pub mod segment;
+mod sockets;
 mod vip_probe;
 
 pub use baton_cluster::reachability::host::Examination;

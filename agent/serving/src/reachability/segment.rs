@@ -15,7 +15,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::tasks::spawn_blocking;
+use baton_host::timer::sleep;
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, AssignedAddress, share_network},
@@ -24,14 +24,13 @@ use baton_netlink::{
     frame::Frame,
     link::{self, Link},
     link_cache,
-    listener::{Family, Listener},
     neighbor_table::{self, Neighbor},
-    packet::PacketSocket,
     route,
 };
 use baton_resources::check::ping::ping;
 use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
-use tokio::time::sleep;
+
+use super::sockets::Sockets;
 
 /// The number of frames that are read from a socket at once.
 const FRAMES_MAX: usize = 4_096;
@@ -134,15 +133,14 @@ impl Segment {
         let why = "the interface has no MAC address";
         let mac = link.mac.ok_or_else(|| NetlinkError::NoEthernet { device: link.name.clone(), why })?;
         let own_macs: Vec<_> = link_cache::list(socket)?.iter().filter_map(|link| link.mac).collect();
-        let sender = PacketSocket::open(link.index)?;
-        let listeners = [Listener::open(link.index, Family::Arp)?, Listener::open(link.index, Family::Advertisements)?];
+        let sockets = Sockets::take(link.index)?;
         let mut prober = Prober::new(link.index, probe);
         let mut pings = FuturesUnordered::new();
         while let Some(step) = with_budget(link, |now, budget| prober.next_step(now, budget, &is_enough)) {
             for request in step.ask {
                 let ip = request.address;
                 if !routed.contains(&ip) {
-                    sender.send(Frame::probe(ip, mac, source(own, request)).as_slice());
+                    sockets.sender.send(Frame::probe(ip, mac, source(own, request)).as_slice());
                 }
                 if routed.contains(&ip) || (prober.accepts_pings() && route::gateway(socket, ip, link.index).is_some())
                 {
@@ -161,7 +159,7 @@ impl Segment {
                     () = &mut pause => break,
                 }
             }
-            for listener in &listeners {
+            for listener in &sockets.listeners {
                 listener.receive(FRAMES_MAX, |claim| {
                     if !own_macs.contains(&claim.mac) {
                         let packet =
@@ -171,8 +169,7 @@ impl Segment {
                 });
             }
         }
-        // Closing a packet socket blocks for tens of milliseconds.
-        spawn_blocking(move || drop((sender, listeners)));
+        sockets.put_back();
         Ok(prober.answers().clone())
     }
 }

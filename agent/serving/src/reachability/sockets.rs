@@ -1,0 +1,61 @@
+//! Keeps the packet sockets of a probe for the next one, because closing each blocks for tens of milliseconds.
+
+use std::{
+    collections::VecDeque,
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use baton_host::tasks::spawn_blocking;
+use baton_netlink::{
+    NetlinkError,
+    listener::{Family, Listener},
+    packet::PacketSocket,
+};
+
+/// The sockets that were used least recently are closed beyond this number.
+const IDLE_MAX: usize = 4;
+/// More than a socket's queue holds by default.
+const OLD_FRAMES_MAX: usize = 1_024;
+
+static IDLE: Mutex<VecDeque<Sockets>> = Mutex::new(VecDeque::new());
+
+pub struct Sockets {
+    interface: u32,
+    pub sender: PacketSocket,
+    pub listeners: [Listener; 2],
+}
+
+impl Sockets {
+    /// Returns sockets that have received nothing yet.
+    pub fn take(interface: u32) -> Result<Self, NetlinkError> {
+        let kept = {
+            let mut idle = idle();
+            idle.iter().position(|it| it.interface == interface).and_then(|position| idle.remove(position))
+        };
+        match kept {
+            Some(sockets) if sockets.listeners.iter().all(|it| it.is_bound() && !it.receive(OLD_FRAMES_MAX, drop)) => {
+                return Ok(sockets);
+            }
+            Some(unusable) => unusable.close(),
+            None => {}
+        }
+        let listeners = [Listener::open(interface, Family::Arp)?, Listener::open(interface, Family::Advertisements)?];
+        Ok(Self { interface, sender: PacketSocket::open(interface)?, listeners })
+    }
+
+    pub fn put_back(self) {
+        let mut idle = idle();
+        idle.push_front(self);
+        if idle.len() > IDLE_MAX {
+            idle.pop_back().into_iter().for_each(Self::close);
+        }
+    }
+
+    fn close(self) {
+        spawn_blocking(move || drop(self));
+    }
+}
+
+fn idle() -> MutexGuard<'static, VecDeque<Sockets>> {
+    IDLE.lock().unwrap_or_else(PoisonError::into_inner)
+}
