@@ -25,6 +25,8 @@ const QUERY_COST: usize = 400;
 const CERTIFICATE_COST: usize = 100;
 /// How often the certificates are counted, and the servers are read without a sign of a change.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a worker without TLS is searched for a first certificate.
+const EMPTY_INTERVAL: Duration = Duration::from_secs(4);
 /// Enough to restore the previous worker's changes, to follow the records, and to verify that.
 const PASSES_MAX: usize = 3;
 /// After this many failures in a row, a part is reported, and rounds succeed without it.
@@ -137,6 +139,7 @@ impl Tracker {
                 match part {
                     _ if slot.is_failing() => at.elapsed() >= FAILING_RETRY_INTERVAL && pace.is_due(at.elapsed(), true),
                     Part::Servers => has_changed || at.elapsed() >= RECOUNT_INTERVAL,
+                    Part::Certificates if slot.cost == QUERY_COST => has_changed || at.elapsed() >= EMPTY_INTERVAL,
                     _ => pace.is_due(at.elapsed(), has_changed),
                 }
             });

@@ -18,7 +18,6 @@ use super::{
     peers::Peers,
     phase::SharedState,
     readiness::{Findings, Proxies},
-    response::Info,
     runtime::RESPONSE_TIMEOUT,
 };
 use crate::HealthEvent;
@@ -102,8 +101,6 @@ impl Observer {
         let sample = self.sample(running);
         let liveness = self.shared.survey.borrow().liveness_of(running).after(sample);
         if liveness == Liveness::Responsive {
-            // A reload can interrupt the query.
-            self.proxies = Proxies::query(&running.client).ok().or(self.proxies.take());
             if let Some(proxies) = &self.proxies {
                 self.shared.changes.set_servers(proxies.signature);
             }
@@ -135,12 +132,13 @@ impl Observer {
 
     /// Queries the worker. Around a reload, a query can be reset or reach a worker that is stopping, so it
     /// is repeated for as long as a single response may take.
-    fn sample(&self, running: &Running) -> Sample {
+    fn sample(&mut self, running: &Running) -> Sample {
         let began = Instant::now();
         let mut is_closed = false;
         while began.elapsed() < RESPONSE_TIMEOUT {
-            match running.client.query("show info").map(|text| Info::parse(&text)) {
-                Ok(info) if info.pid != 0 && !info.stopping => {
+            match Proxies::query(&running.client) {
+                Ok((info, proxies)) if info.pid != 0 && !info.stopping => {
+                    self.proxies = proxies.or(self.proxies.take());
                     if info.pid != running.worker.pid() || info.release() != Some(running.release) {
                         self.shared.has_other_worker.store(true, SeqCst);
                         self.shared.supervisor.send();

@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{
-    response::Rows,
+    response::{Info, Rows},
     runtime::{Client, RuntimeError},
 };
 use crate::Faults;
@@ -40,9 +40,14 @@ struct Backend {
 }
 
 impl Proxies {
-    pub fn query(client: &Client) -> Result<Self, RuntimeError> {
-        let frontends = Rows::parse_csv(&client.query(FRONTENDS)?);
-        Ok(Self::new(&frontends, &servers::parse(&client.query(servers::COMMAND)?)))
+    /// Asks for these and for the process information at once, which wakes both sides only once.
+    pub fn query(client: &Client) -> Result<(Info, Option<Self>), RuntimeError> {
+        let text = client.query(&format!("show info;{FRONTENDS};{}", servers::COMMAND))?;
+        // An empty line ends each response. A reload can cut off the later ones.
+        let mut responses = text.split_inclusive("\n\n").filter(|response| response.ends_with("\n\n"));
+        let info = Info::parse(responses.next().unwrap_or_default());
+        let parse = |(frontends, servers)| Self::new(&Rows::parse_csv(frontends), &servers::parse(servers));
+        Ok((info, responses.next().zip(responses.next()).map(parse)))
     }
 
     fn new(frontends: &Rows, servers: &[Server<'_>]) -> Self {
