@@ -6,18 +6,22 @@ use std::{io, os::fd::OwnedFd, time::Duration};
 use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
-use tokio::io::unix::AsyncFd;
+use tokio::{io::unix::AsyncFd, sync::Semaphore};
 
 use crate::{clock, descriptors::readable};
-use baton_types::ids::Nanos;
+use baton_types::{ids::Nanos, time::nanos};
 
 /// Tokio wakes its thread only once for a deadline that is nearer than this.
 const NEAR: Duration = Duration::from_millis(64);
+
+/// Limits the descriptors of sleeping tasks, of which each group has one. Further tasks use Tokio's timers.
+static TIMERS: Semaphore = Semaphore::const_new(32);
 
 /// Sleeps with a single wake-up. This is for the periodic work of an idle agent.
 pub async fn sleep_until(due: Nanos) {
     let left = || Duration::from_nanos(due.saturating_sub(clock::now()));
     if left() >= NEAR
+        && let Ok(_permit) = TIMERS.try_acquire()
         && let Ok(timer) = Timer::new()
         && timer.arm(Some(due)).is_ok()
         && timer.fired().await.is_ok()
@@ -29,7 +33,7 @@ pub async fn sleep_until(due: Nanos) {
 
 /// Like [`sleep_until`], for a duration.
 pub fn sleep(duration: Duration) -> impl Future<Output = ()> {
-    sleep_until(clock::now().saturating_add(Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)))
+    sleep_until(clock::now().saturating_add(nanos(duration)))
 }
 
 #[derive(Debug)]

@@ -35,6 +35,8 @@ use baton_telemetry::{event::Event, history::History, metrics::MetricsSnapshot, 
 const READERS_MAX: usize = 1_024;
 /// The shortest time between two builds, each of which asks the core for a snapshot.
 const BUILD_INTERVAL: Duration = Duration::from_millis(20);
+/// How soon the observers see a change that is not news.
+const IDLE_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -139,7 +141,7 @@ impl Reporter {
             tokio::select! {
                 1.. = asked => {}
                 _ = news.changed() => {}
-                () = workers::tick() => {}
+                () = workers::ticks(IDLE_INTERVAL) => {}
             }
             let Some(detail) = readers.iter().map(|reader| reader.detail).max() else { continue };
             // While the core does not respond, the readers wait, and time out by themselves.

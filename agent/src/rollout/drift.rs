@@ -10,7 +10,7 @@ use baton_host::{sanitize, workers};
 use baton_node::Input;
 use baton_rollout::{bundle::Bundle, install};
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(4);
 const NAMED_MAX: usize = 3;
 
 /// The inode and the time of the last change of a file that exists.
@@ -53,9 +53,11 @@ impl Rollouts {
     pub async fn watch_drift(self: Arc<Self>) {
         let (config, mut scanner, mut reported) = (self.store.config(), Scanner::default(), None);
         while self.is_node() && config.this.refusal_of_changes().is_none() {
-            let this = Arc::clone(&self);
-            let (paths, used) = workers::blocking(move || (scanner.differing(&this), scanner)).await;
-            scanner = used;
+            let mut paths = Vec::new();
+            if scanner.name != self.journal.get().bundle || !scanner.bundle.files.is_empty() {
+                let this = Arc::clone(&self);
+                (paths, scanner) = workers::blocking(move || (scanner.differing(&this), scanner)).await;
+            }
             if reported.as_ref() != Some(&paths) {
                 let warning = (!paths.is_empty()).then(|| {
                     format!(

@@ -16,7 +16,7 @@ use baton_rollout::{
 };
 use baton_serving::health::local::LocalHealth;
 
-const INTERVAL: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(10);
 
 struct PeerKey {
     node: String,

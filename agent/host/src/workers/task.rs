@@ -16,6 +16,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+use baton_types::time::nanos;
+
 use super::{Worker, faults, restart_delay, run::Run};
 use crate::{
     clock,
@@ -165,15 +167,15 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'stat
     }
 }
 
-/// Sleeps until the next whole second, so that the periodic workers of a thread share one wake-up.
+/// Sleeps until the next even second, so that the periodic workers of a thread share one wake-up.
 pub async fn tick() {
-    ticks(Duration::from_secs(1)).await;
+    ticks(Duration::ZERO).await;
 }
 
-/// Sleeps until the last [`tick`] within an interval of whole seconds.
+/// Sleeps until the last [`tick`] within an interval, or else until the first one.
 pub async fn ticks(interval: Duration) {
-    const SECOND: u64 = 1_000_000_000;
-    timer::sleep_until((clock::now() / SECOND + interval.as_secs().max(1)) * SECOND).await;
+    const TICK: u64 = 2_000_000_000;
+    timer::sleep_until((clock::now() / TICK + (nanos(interval) / TICK).max(1)) * TICK).await;
 }
 
 #[cfg(test)]

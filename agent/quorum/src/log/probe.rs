@@ -6,7 +6,7 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::disk::DiskHealth;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+const INTERVAL: Duration = Duration::from_secs(10);
 /// The interval after a write that was slower than usual, and how often in a row it applies.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(200);
 const CONFIRMATIONS: u64 = 2;

@@ -20,7 +20,7 @@ use super::{
     verification,
 };
 use baton_cluster::ids::{Epoch, GroupId};
-use baton_host::clock;
+use baton_host::{clock, timer};
 use baton_netlink::watch::Event;
 use baton_telemetry::mark::Mark;
 
@@ -62,7 +62,12 @@ impl GroupReconciler {
             self.group.start_unpolled_standby(at).await;
         }
         loop {
-            let message = tokio::time::timeout(self.next_timeout(), self.inbox.next()).await.ok().flatten();
+            let timeout = timer::sleep(self.next_timeout());
+            let message = tokio::select! {
+                biased;
+                message = self.inbox.next() => message,
+                () = timeout => None,
+            };
             self.reconcile().await;
             let Self { group, inbox, addresses, monitor, stopper, .. } = &mut self;
             match message {

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use crate::{configuration::active::ConfigStore, node::NodeHandle};
 use baton_cluster::{ids::GroupId, message::Routing};
 use baton_config::{Config, Group};
-use baton_host::{process::Process, tasks::spawn_blocking, workers};
+use baton_host::{process::Process, tasks::spawn_blocking, timer, workers};
 use baton_kernel::interfaces::LOOPBACK;
 use baton_netlink::{
     NetlinkError, RequestSocket, address,
@@ -78,9 +78,11 @@ impl Sampler {
             loop {
                 let remaining = due.saturating_duration_since(Instant::now());
                 if watches {
-                    tokio::time::sleep(remaining.min(GROWTH_INTERVAL)).await;
+                    timer::sleep(remaining.min(GROWTH_INTERVAL)).await;
+                } else if may_proxy || forwards() {
+                    timer::sleep(remaining).await;
                 } else {
-                    workers::ticks(remaining + INTERVAL / 2).await;
+                    workers::ticks(remaining).await;
                 }
                 if !watches || Instant::now() >= due || tracked_flows() > entries {
                     break;

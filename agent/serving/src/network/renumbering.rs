@@ -198,7 +198,7 @@ impl Worker {
     fn receive_notices(&self, config: &Config) {
         let is_heard = |peer: &Voter| (0..peer.links.len()).all(|link| self.heartbeats.is_link_up(peer.id, link));
         let is_calm = self.state == State::AsConfigured && config.peers().all(is_heard);
-        let end = Instant::now() + if is_calm { 2 * INTERVAL } else { INTERVAL };
+        let end = Instant::now() + if is_calm { 4 * INTERVAL } else { INTERVAL };
         let before = address_book::snapshot();
         while let Some(left) = end.checked_duration_since(Instant::now())
             && address_book::snapshot() == before

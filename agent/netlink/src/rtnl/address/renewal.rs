@@ -65,7 +65,7 @@ impl Renewals {
         Ok(Self { batch, sent: 0, additions, deletions, has_vips })
     }
 
-    /// Sends the next few renewals. Returns false if there are none, or if the list is void.
+    /// Sends the next few renewals. Returns whether more follow, which they do not once the list is void.
     pub fn send_slice(&mut self, socket: &mut RequestSocket) -> Result<bool, NetlinkError> {
         let deletions = deletions();
         if self.sent >= self.batch.len() || self.deletions != *deletions {
@@ -77,7 +77,7 @@ impl Renewals {
             refusal = Some(NetlinkError::Refused { action: "renew", object, errno, detail: detail.to_owned() });
         })?;
         self.sent += SLICE;
-        refusal.map_or(Ok(true), Err)
+        refusal.map_or(Ok(self.sent < self.batch.len()), Err)
     }
 
     /// Whether the machine may have VIPs that these renewals have not covered.

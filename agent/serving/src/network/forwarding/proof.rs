@@ -2,11 +2,15 @@
 
 use std::time::Duration;
 
-use baton_cluster::{backoff::Backoff, time::Instant};
+use baton_cluster::{
+    backoff::Backoff,
+    time::{Instant, nanos},
+};
 use baton_ebpf::path_probe::TUNNEL;
 
-/// The time between probes of a path that works.
-const INTERVAL: Duration = Duration::from_millis(750);
+/// The time between probes of a path that works. The counter is read just before the next one.
+const INTERVAL: Duration = Duration::from_millis(1_500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(750);
 const ECHO_TIMEOUT: Duration = Duration::from_millis(250);
 /// How often the counter is read while a verdict depends on it.
 const READ_INTERVAL: Duration = Duration::from_millis(10);
@@ -62,12 +66,18 @@ impl PathProof {
 
     /// The tunnel is the last resort, and both nodes first have to set it up.
     pub const fn of_tunnel() -> Self {
-        Self::new(7, INTERVAL)
+        Self::new(7, RETRY_INTERVAL)
     }
 
     const fn new(lost_max: u32, longest: Duration) -> Self {
         let stage = Stage::Idle { due: Instant::BOOT };
-        Self { verdict: Verdict::Untested, stage, lost: 0, lost_max, retries: Backoff { first: INTERVAL, longest } }
+        Self {
+            verdict: Verdict::Untested,
+            stage,
+            lost: 0,
+            lost_max,
+            retries: Backoff { first: RETRY_INTERVAL, longest },
+        }
     }
 
     pub const fn verdict(&self) -> Verdict {
@@ -81,7 +91,7 @@ impl PathProof {
         if has_returned {
             self.verdict = Verdict::Works;
             self.lost = 0;
-            self.stage = Stage::Idle { due: now + INTERVAL };
+            self.stage = Stage::Idle { due: now.max(until) };
             return;
         }
         if now < until {
@@ -103,7 +113,11 @@ impl PathProof {
     pub fn begin_probe(&mut self, now: Instant, reading: Reading) -> bool {
         let is_due = matches!(self.stage, Stage::Idle { due } if due <= now);
         if is_due {
-            self.stage = Stage::Waiting { until: now + ECHO_TIMEOUT, before: reading };
+            let is_routine = self.verdict == Verdict::Works && self.lost == 0;
+            // All paths that work share their wake-ups.
+            let shared = Instant::from_nanos((now + ECHO_TIMEOUT).as_nanos().next_multiple_of(nanos(INTERVAL)));
+            let until = if is_routine { shared } else { now + ECHO_TIMEOUT };
+            self.stage = Stage::Waiting { until, before: reading };
         }
         is_due
     }
@@ -170,14 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_filter_makes_a_path_fail_and_it_does_so_within_two_seconds() {
+    fn only_a_filter_makes_a_path_fail_and_it_does_so_within_four_seconds() {
         let mut random = StdRng::seed_from_u64(63);
         let mut simulation = Simulation::new();
         assert_eq!(simulation.run(Network::Open, 1), [Untested, Works]);
         for _ in 0..200 {
             let harmless = if random.random() { Network::PeerIsPaused } else { Network::LosesEverySecondProbe };
             assert_eq!(simulation.run(harmless, random.random_range(1..20)), [Works], "{harmless:?}");
-            assert_eq!(simulation.run(Network::FiltersIpv6, 2).last(), Some(&Fails));
+            assert_eq!(simulation.run(Network::FiltersIpv6, 4).last(), Some(&Fails));
             assert_eq!(simulation.run(Network::FiltersIpv6, random.random_range(1..200)), [Fails]);
             assert_eq!(simulation.run(Network::Open, 31), [Fails, Works]);
         }
