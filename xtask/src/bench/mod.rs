@@ -63,8 +63,8 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     }
     let agent = match std::env::var_os("BATON_BIN") {
         Some(chosen) => std::path::absolute(chosen)?,
-        // The packages' profile changes the memory usage, but not the times.
-        None if matches!(name, "idle" | "all") => package::build_native()?,
+        // The packages' profile changes the use of memory and CPU, but not the times.
+        None if matches!(name, "idle" | "overhead" | "all") => package::build_native()?,
         None => build_agent()?,
     };
     let mut command = Command::new(release_dir().join("baton-bench"));
