@@ -133,7 +133,8 @@ impl Segment {
         let why = "the interface has no MAC address";
         let mac = link.mac.ok_or_else(|| NetlinkError::NoEthernet { device: link.name.clone(), why })?;
         let own_macs: Vec<_> = link_cache::list(socket)?.iter().filter_map(|link| link.mac).collect();
-        let sockets = Sockets::take(link.index)?;
+        let asks_ipv6 = probe.questions.iter().any(|question| question.addresses.iter().any(IpAddr::is_ipv6));
+        let sockets = Sockets::take(link.index, asks_ipv6)?;
         let mut prober = Prober::new(link.index, probe);
         let mut pings = FuturesUnordered::new();
         while let Some(step) = with_budget(link, |now, budget| prober.next_step(now, budget, &is_enough)) {

@@ -21,16 +21,18 @@ static IDLE: Mutex<VecDeque<Sockets>> = Mutex::new(VecDeque::new());
 
 pub struct Sockets {
     interface: u32,
+    with_ipv6: bool,
     pub sender: PacketSocket,
-    pub listeners: [Listener; 2],
+    pub listeners: Vec<Listener>,
 }
 
 impl Sockets {
-    /// Returns sockets that have received nothing yet.
-    pub fn take(interface: u32) -> Result<Self, NetlinkError> {
+    /// Returns sockets that have received nothing yet. A listener for IPv6 adds to the cost of every IPv6 packet.
+    pub fn take(interface: u32, with_ipv6: bool) -> Result<Self, NetlinkError> {
         let kept = {
             let mut idle = idle();
-            idle.iter().position(|it| it.interface == interface).and_then(|position| idle.remove(position))
+            let position = idle.iter().position(|it| it.interface == interface && it.with_ipv6 == with_ipv6);
+            position.and_then(|position| idle.remove(position))
         };
         match kept {
             Some(sockets) if sockets.listeners.iter().all(|it| it.is_bound() && !it.receive(OLD_FRAMES_MAX, drop)) => {
@@ -39,8 +41,11 @@ impl Sockets {
             Some(unusable) => unusable.close(),
             None => {}
         }
-        let listeners = [Listener::open(interface, Family::Arp)?, Listener::open(interface, Family::Advertisements)?];
-        Ok(Self { interface, sender: PacketSocket::open(interface)?, listeners })
+        let mut listeners = vec![Listener::open(interface, Family::Arp)?];
+        if with_ipv6 {
+            listeners.push(Listener::open(interface, Family::Advertisements)?);
+        }
+        Ok(Self { interface, with_ipv6, sender: PacketSocket::open(interface)?, listeners })
     }
 
     pub fn put_back(self) {
