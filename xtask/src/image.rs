@@ -1,8 +1,9 @@
-//! `image`: builds a container image from a binary and this machine's C library, without a base image.
+//! `image`: builds a container image from a binary and a few of Debian's files, without a base image.
 //!
 //! The archive has the OCI layout, and also the manifest that older versions of Docker read.
 
 use std::{
+    fmt::Write as _,
     fs,
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
@@ -13,39 +14,44 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use crate::{
-    package::VERSION,
-    run::{find, output, root, run, target_dir},
+    debian,
+    package::{Arch, VERSION},
+    run::{output, root, run, target_dir},
     setup,
 };
 
-/// The public CAs. The machine's own bundle may also have private ones.
-const CERTIFICATES: &str = "/usr/share/ca-certificates/mozilla";
+/// Its C library is at least as new as that of any machine that builds the binary.
+const SUITE: &str = "trixie";
 /// The Debian packages whose files the image contains.
-const CREDITED: [&str; 4] = ["libc6", "libgcc-s1", "busybox-static", "ca-certificates"];
-/// The licenses to which their copyright files refer.
-const LICENSES: &str = "/usr/share/common-licenses";
+const PACKAGES: [&str; 5] = ["libc6", "libgcc-s1", "busybox-static", "ca-certificates", "base-files"];
+/// The beginnings of the names of the libraries that a Rust program may need.
+const LIBRARIES: [&str; 8] =
+    ["ld-linux", "libc.so", "libdl.so", "libgcc_s.so", "libm.so", "libpthread.so", "librt.so", "libutil.so"];
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 
 /// Options of `image`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// The `baton` binary, built for this machine's architecture
+    /// The `baton` binary
     pub binary: PathBuf,
+    /// CPU architecture of that binary
+    #[arg(long, value_enum, default_value_t)]
+    pub arch: Arch,
 }
 
 /// Builds the image, and returns the path of its archive.
-pub fn build(binary: &Path) -> Result<PathBuf> {
+pub fn build(binary: &Path, arch: Arch) -> Result<PathBuf> {
     setup::ensure_for_image()?;
-    let work = target_dir().join("package/image");
+    let work = std::path::absolute(target_dir().join("package/image"))?;
     if work.exists() {
         fs::remove_dir_all(&work)?;
     }
-    fill(&work.join("root"), binary)?;
+    fill(&work, binary, arch)?;
     let layer = work.join("layer");
     archive(&work.join("root"), &layer)?;
     let config = json!({
         "os": "linux",
-        "architecture": if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" },
+        "architecture": arch.debian_name(),
         "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer)?)] },
         "config": {
             "Entrypoint": ["/usr/bin/baton"],
@@ -69,7 +75,7 @@ pub fn build(binary: &Path) -> Result<PathBuf> {
     fs::write(layout.join("index.json"), json!({ "schemaVersion": 2, "manifests": [manifest] }).to_string())?;
     fs::write(layout.join("oci-layout"), json!({ "imageLayoutVersion": "1.0.0" }).to_string())?;
 
-    let file = work.with_file_name(format!("baton-{VERSION}-{}.oci.tar", std::env::consts::ARCH));
+    let file = work.with_file_name(format!("baton-{VERSION}-{}.oci.tar", arch.name()));
     archive(&layout, &file)?;
     fs::remove_dir_all(&work)?;
     println!("{}", file.display());
@@ -80,37 +86,50 @@ fn name() -> String {
     format!("localhost/baton:{VERSION}")
 }
 
-/// Creates the image's files. BusyBox lets health checks and notify scripts use a shell.
-fn fill(image: &Path, binary: &Path) -> Result<()> {
+/// Creates the image's files in the subdirectory `root`. BusyBox lets health checks and notify scripts use a shell.
+fn fill(work: &Path, binary: &Path, arch: Arch) -> Result<()> {
+    let sources = debian::unpack(&work.join("debian"), SUITE, arch, &PACKAGES)?;
+    let (debian, image) = (work.join("debian/root"), &work.join("root"));
     let copy = |from: &Path, to: &str| -> Result<()> {
-        let to = image.join(to.trim_start_matches('/'));
+        let to = image.join(to);
         fs::create_dir_all(to.parent().unwrap_or(image))?;
         fs::copy(from, to).map(drop).with_context(|| format!("cannot copy {} into the image", from.display()))
     };
-    let busybox = find("busybox").context("cannot find `busybox`")?;
-    for (program, to) in [(binary, "usr/bin/baton"), (&busybox, "bin/busybox")] {
-        copy(program, to)?;
-        // The command fails for a static program, which needs nothing.
-        let libraries = Command::new("ldd").arg(program).output().context("cannot run `ldd`")?.stdout;
-        for library in String::from_utf8(libraries)?.split_whitespace().filter(|word| word.starts_with('/')) {
-            copy(Path::new(library), library)?;
+    let copy_from_debian = |dir: &str, is_wanted: &dyn Fn(&str) -> bool| -> Result<()> {
+        for entry in fs::read_dir(debian.join(dir))? {
+            let name = entry?.file_name().to_string_lossy().into_owned();
+            if is_wanted(&name) {
+                copy(&debian.join(dir).join(&name), &format!("{dir}/{name}"))?;
+            }
         }
+        Ok(())
+    };
+    copy(binary, "usr/bin/baton")?;
+    let libraries = format!("usr/lib/{}-linux-gnu", arch.name());
+    copy_from_debian(&libraries, &|name| LIBRARIES.iter().any(|library| name.starts_with(library)))?;
+    // Programs expect the loader directly in one of these.
+    for dir in ["lib", "lib64"] {
+        symlink(&libraries, image.join(dir))?;
     }
-    for applet in output(Command::new(&busybox).arg("--list"))?.lines().filter(|applet| *applet != "busybox") {
+    copy(&debian.join("usr/bin/busybox"), "bin/busybox")?;
+    // Only a program for this machine can list its commands.
+    debian::unpack(&work.join("native"), SUITE, Arch::default(), &["busybox-static"])?;
+    let applets = output(Command::new(work.join("native/root/usr/bin/busybox")).arg("--list"))?;
+    for applet in applets.lines().filter(|applet| *applet != "busybox") {
         symlink("busybox", image.join("bin").join(applet))?;
     }
     symlink("/bin/busybox", image.join("usr/bin/env"))?;
     for license in ["LICENSE-APACHE", "LICENSE-MIT"] {
         copy(&root().join(license), &format!("usr/share/doc/baton/{license}"))?;
     }
-    for credit in CREDITED.map(|package| format!("/usr/share/doc/{package}/copyright")) {
-        copy(Path::new(&credit), &credit)?;
+    copy_from_debian("usr/share/common-licenses", &|_| true)?;
+    let mut credits =
+        "This image has unchanged files of these Debian packages. Their complete source is at:\n\n".to_owned();
+    for package in PACKAGES {
+        copy_from_debian(&format!("usr/share/doc/{package}"), &|name| name == "copyright")?;
+        writeln!(credits, "{package}: {}", sources.get(package).with_context(|| format!("apt omitted {package}"))?)?;
     }
-    for license in fs::read_dir(LICENSES)? {
-        let path = license?.path();
-        copy(&path, &path.to_string_lossy())?;
-    }
-    fs::write(image.join("usr/share/doc/SOURCES"), sources()?)?;
+    fs::write(image.join("usr/share/doc/SOURCES"), credits)?;
     for dir in ["etc/baton", "etc/ssl/certs", "run", "tmp", "var/lib/baton"] {
         fs::create_dir_all(image.join(dir))?;
     }
@@ -120,18 +139,11 @@ fn fill(image: &Path, binary: &Path) -> Result<()> {
     fs::write(image.join("etc/passwd"), "root:x:0:0::/:/bin/sh\nnobody:x:65534:65534::/:/bin/false\n")?;
     fs::write(image.join("etc/group"), "root:x:0:\nnogroup:x:65534:\n")?;
     let mut certificates = Vec::new();
-    for entry in fs::read_dir(CERTIFICATES)? {
+    for entry in fs::read_dir(debian.join("usr/share/ca-certificates/mozilla"))? {
         certificates.push(fs::read_to_string(entry?.path())?);
     }
     certificates.sort();
     Ok(fs::write(image.join("etc/ssl/certs/ca-certificates.crt"), certificates.concat())?)
-}
-
-/// Returns the text that says where the source of the Debian packages is.
-fn sources() -> Result<String> {
-    let format = "${Package}: https://snapshot.debian.org/package/${source:Package}/${source:Version}/\\n";
-    let list = output(Command::new("dpkg-query").args(["--show", "--showformat", format]).args(CREDITED))?;
-    Ok(format!("This image has unchanged files of these Debian packages. Their complete source is at:\n\n{list}\n"))
 }
 
 /// The same files always give the same archive, whoever builds it.

@@ -120,7 +120,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Fuzz(arguments) => fuzz::execute(&arguments),
         Task::Vm(arguments) => vm::execute(&arguments),
         Task::Package(arguments) => package::execute(&arguments).map(drop),
-        Task::Image(arguments) => image::build(&arguments.binary).map(drop),
+        Task::Image(arguments) => image::build(&arguments.binary, arguments.arch).map(drop),
         Task::Audit => release::audit(),
         Task::Release(arguments) => release::execute(&arguments),
     }

@@ -43,7 +43,7 @@ pub struct Arguments {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
-enum Arch {
+pub enum Arch {
     #[cfg_attr(target_arch = "x86_64", default)]
     #[value(name = "x86_64")]
     X86,
@@ -60,22 +60,29 @@ impl Arch {
         }
     }
 
-    /// The conventional file name of a .deb for this architecture.
-    fn deb_name(self, revision: &str) -> String {
-        let arch = match self {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::X86 => "x86_64",
+            Self::Arm => "aarch64",
+        }
+    }
+
+    /// The name in Debian and in container images.
+    pub const fn debian_name(self) -> &'static str {
+        match self {
             Self::X86 => "amd64",
             Self::Arm => "arm64",
-        };
-        format!("baton_{VERSION}-{revision}_{arch}.deb")
+        }
+    }
+
+    /// The conventional file name of a .deb for this architecture.
+    fn deb_name(self, revision: &str) -> String {
+        format!("baton_{VERSION}-{revision}_{}.deb", self.debian_name())
     }
 
     /// The conventional file name of an .rpm for this architecture.
     fn rpm_name(self, revision: &str) -> String {
-        let arch = match self {
-            Self::X86 => "x86_64",
-            Self::Arm => "aarch64",
-        };
-        format!("baton-{VERSION}-{revision}.{arch}.rpm")
+        format!("baton-{VERSION}-{revision}.{}.rpm", self.name())
     }
 }
 
@@ -107,11 +114,7 @@ pub fn execute(arguments: &Arguments) -> Result<Vec<PathBuf>> {
     fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
     println!("{}\n{}", first[0].display(), first[1].display());
-    if arch != Arch::default() {
-        eprintln!("no container image was built, because it takes its C library from the build machine");
-        return Ok(first.into());
-    }
-    let image = image::build(&built.join("baton"))?;
+    let image = image::build(&built.join("baton"), arch)?;
     if arguments.test {
         let mut deploy = cargo("test");
         deploy.args(["--workspace", "--test", "deployments", "--", "--ignored", "--test-threads=1"]);

@@ -73,8 +73,7 @@ pub const FOR_PACKAGE_TESTS: &[Dependency] = &[
     ("ssh", "openssh-client"),
     ("curl", "curl"),
 ];
-pub const FOR_IMAGE: &[Dependency] =
-    &[("busybox", "busybox-static"), ("/usr/share/doc/ca-certificates/copyright", "ca-certificates")];
+pub const FOR_IMAGE: &[Dependency] = &[("/usr/share/keyrings/debian-archive-keyring.gpg", "debian-archive-keyring")];
 
 /// The additional dependencies of the tests: services, storage and guests. Debian's keyring
 /// verifies the guests' kernels.
