@@ -66,6 +66,7 @@ impl World {
         if !adopting {
             kernel.control.incarnation = machine.disk.incarnation;
             kernel.set_electorate(Electorate::default());
+            kernel.clear_lease();
             for gate in &mut kernel.gates {
                 gate.1 = GateRole::Closed;
             }
