@@ -7,6 +7,7 @@
 use baton_cluster::{
     entry::{Cause, MoveReason},
     ids::{MILLISECOND, Nanos, Role},
+    placement::Ineligibility,
 };
 
 use super::Distraction;
@@ -34,6 +35,8 @@ pub(super) struct Trials {
     began: Instant,
     /// The last service that the client had from each group, by slot.
     last_served: Vec<Service>,
+    /// Whether each group's server still took itself for cut off when the trial began, by slot.
+    was_leaving: Vec<bool>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,8 +73,10 @@ impl World {
             return false;
         }
         let served = (0..self.groups.len()).map(|slot| Service::new(self.client_server(slot), self.now)).collect();
+        let was_leaving = (0..self.groups.len()).map(|slot| self.is_leaving(slot)).collect();
         let trials = &mut self.client_network.trials;
         trials.left -= 1;
+        trials.was_leaving = was_leaving;
         trials.began = self.now;
         trials.last_served = served;
 
@@ -89,7 +94,8 @@ impl World {
     pub fn check_client(&mut self) {
         let mut is_waiting = false;
         for slot in 0..self.groups.len() {
-            if self.client_server(slot).is_none() && self.is_moved_by_placement(slot) {
+            let has_other_reason = self.client_network.trials.was_leaving[slot] || self.is_moved_by_placement(slot);
+            if self.client_server(slot).is_none() && has_other_reason {
                 // This also excuses the way back, until the client is served again.
                 self.client_network.trials.last_served[slot].is_misplaced = true;
             }
@@ -138,6 +144,13 @@ impl World {
         if self.has_storage(slot) { bound + STORAGE_EXTRA } else { bound }
     }
 
+    /// The evidence of an earlier fault lasts until the next probe, if no other machine answers.
+    fn is_leaving(&self, slot: usize) -> bool {
+        let Some(machine) = self.client_server(slot).map(|at| &self.machines[at]) else { return false };
+        let report = machine.agent.as_ref().and_then(|agent| agent.node.core().report_of(machine.id));
+        report.is_some_and(|report| report.reachability.of(&self.group_ids[slot]).is_unreachable())
+    }
+
     /// Whether a group has left its last server in a planned move that no diagnosis has caused. Such a
     /// failback may go to a node whose fault is not known yet.
     fn is_moved_by_placement(&self, slot: usize) -> bool {
@@ -149,8 +162,17 @@ impl World {
 
     /// Whether the client reaches a node that accepts a group, and the nodes have a way to know it.
     fn could_be_served(&self, slot: usize) -> bool {
-        let has_candidate = (0..self.machines.len()).any(|at| self.client_reaches(at) && self.accepts(at, slot));
-        has_candidate && self.can_locate_fault()
+        let is_candidate = |at| self.client_reaches(at) && self.accepts(at, slot) && !self.is_excluded(at, slot);
+        (0..self.machines.len()).any(is_candidate) && self.can_locate_fault()
+    }
+
+    /// A command from the time of the faults may still be committed, and keep a group off a node.
+    fn is_excluded(&self, position: usize, slot: usize) -> bool {
+        use Ineligibility::{Banned, Maintenance, Standby};
+        let machine = &self.machines[position];
+        let explanation = machine.agent.as_ref().and_then(|agent| agent.node.core().explain(&self.group_ids[slot]));
+        let own = explanation.into_iter().flat_map(|it| it.candidates).filter(|it| it.node == machine.id);
+        own.flat_map(|it| it.ineligible).any(|reason| matches!(reason, Standby | Banned | Maintenance))
     }
 
     /// A node refuses a group for some time after its resources have failed to start.
