@@ -1,9 +1,11 @@
 //! Tests the cluster's TCP and UDP port between a joining machine and the inviting one, in both directions
 //! and on every link.
 //!
-//! Both sides run the same test at the same time. An agent may already have the ports on either of them.
+//! Both sides run the same test at the same time. An agent may already have the ports on either of them. The
+//! other members take no part, so only their TCP port is tested.
 
 use std::{
+    io::ErrorKind,
     net::{IpAddr, SocketAddr},
     thread,
     time::{Duration, Instant},
@@ -130,6 +132,20 @@ impl OpenLink {
             }
         }
     }
+}
+
+/// Returns the links on which a connection is neither accepted nor refused. A link is left out if its address does
+/// not exist yet.
+pub fn unanswered(links: &[Ends]) -> Vec<Ends> {
+    let is_unanswered = |ends: Ends| {
+        let Some(socket) = bind(SocketAddr::new(ends.own.ip(), 0)) else { return false };
+        let result = socket.connect_timeout(&ends.other.into(), TIMEOUT);
+        result.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused)
+    };
+    thread::scope(|scope| {
+        let tests: Vec<_> = links.iter().map(|ends| (*ends, scope.spawn(move || is_unanswered(*ends)))).collect();
+        tests.into_iter().filter_map(|(ends, test)| test.join().unwrap_or(false).then_some(ends)).collect()
+    })
 }
 
 fn bind(address: SocketAddr) -> Option<Socket> {

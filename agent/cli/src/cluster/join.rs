@@ -12,8 +12,12 @@ use super::{
     },
     local_files, trial,
 };
-use baton_config::{Config, local_file_of, with_local_section};
-use baton_joining::{client::JoinClient, ports::Ends, token::Token};
+use baton_config::{Config, Voter, local_file_of, with_local_section};
+use baton_joining::{
+    client::JoinClient,
+    ports::{self, Ends},
+    token::Token,
+};
 use baton_rollout::document;
 
 /// Arguments of `baton cluster join`.
@@ -96,8 +100,11 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
 fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<(), CliError> {
     let inviter = config.peers().find(|peer| peer.links.iter().any(|link| token.addresses.contains(&link.address)));
     let Some((me, inviter)) = config.me().zip(inviter) else { return Ok(()) };
-    let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(inviter));
-    let links = guest.test_ports(ends.map(|(own, other)| Ends { own, other }))?;
+    let links_to = |peer: &Voter| {
+        let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(peer));
+        ends.map(|(own, other)| Ends { own, other })
+    };
+    let links = guest.test_ports(links_to(inviter))?;
     let port = config.shared.port;
     let next = format!(
         "allow TCP and UDP port {port} in both directions in the firewalls of {} and {}",
@@ -111,6 +118,15 @@ fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<
     }
     for blocked in links.concat() {
         eprintln!("warning: {blocked}, so that link will not work; {next}");
+    }
+    let others: Vec<Ends> = config.peers().filter(|peer| peer.id != inviter.id).flat_map(links_to).collect();
+    for Ends { own, other } in ports::unanswered(&others) {
+        eprintln!(
+            "warning: {} does not answer on TCP port {port} from {}; if that machine is running, allow TCP and UDP \
+             port {port} in its firewall",
+            other.ip(),
+            own.ip()
+        );
     }
     Ok(())
 }
