@@ -189,3 +189,16 @@ fn dead_node_is_powered_off_before_the_new_owner_starts() -> Result<()> {
     ensure!(bmcs[1 - owner].has_power()?, "the new owner was powered off");
     Ok(())
 }
+
+#[test]
+fn a_forced_reboot_of_the_owner_does_not_race_with_the_automatic_power_on() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let (scene, owner, bmcs) = cluster_with_fence_devices("fence-reboot", "20s")?;
+    let names: Vec<String> = [owner, 1 - owner].map(|node| scene.lab.nodes[node].name.clone()).into();
+    Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["fence", "reboot", "--force", "--yes", &names[0]])?;
+    ensure!(bmcs[owner].has_power()? && bmcs[1 - owner].has_power()?, "a node has no power after the reboot");
+    wait_until_serving(&scene, 1 - owner)?;
+    wait::until(TIMEOUT, "the new owner to write", || Ok(writers(&scene)?.len() > 1))?;
+    baton_lab::ensure_safe!(writers(&scene)? == names, "both have written: {:?}", writers(&scene)?);
+    Ok(())
+}

@@ -144,3 +144,19 @@ fn keepalived_cannot_start_until_a_rollback_and_the_last_agent_is_not_removed() 
     site.run("lb1", "systemctl is-active keepalived; baton unload --check")?;
     site.await_service("lb1")
 }
+
+#[test]
+fn a_rollback_restores_the_prefix_beside_a_keepalived_that_is_already_running() -> Result<()> {
+    let site = Site::in_trial("running", "")?;
+    let addresses = "ip -o address show scope global | awk '{print $2, $4}' | sort";
+    let before = site.run("lb1", addresses)?;
+    site.run("lb1", "baton cutover --yes")?;
+    site.await_output("lb1", "cat /var/lib/baton/migration.json", "\"has_barrier\":true")?;
+    site.run("lb1", "rm /etc/systemd/system/keepalived.service.d/zz-replaced-by-baton.conf; systemctl daemon-reload")?;
+    site.run("lb1", "systemctl start keepalived")?;
+    site.await_output("lb1", "journalctl -t Keepalived_vrrp | grep -c 'MASTER STATE'", "2")?;
+    site.run("lb1", "baton cutover --rollback --yes --force")?;
+    let after = site.run("lb1", addresses)?;
+    ensure!(after == before, "the addresses were\n{before}\nand are\n{after}");
+    site.await_service("lb1")
+}

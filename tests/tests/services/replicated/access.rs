@@ -27,6 +27,14 @@ fn lose_the_replica_of_a_full_server(site: &mut DatabaseSite, primary: usize) ->
     site.inject(Fault::ReplicaLost, primary)?;
     site.run(primary, "touch /run/go; timeout 60 sh -c 'until test -s /run/done; do sleep 0.1; done'")?;
     wait_for_status(site, primary, "until its replica is in sync")?;
+    if site.engine == Engine::PostgreSql {
+        // Its replicas have connections of their own, so one can catch up while the server is full.
+        site.restore(1 - primary)?;
+        wait::until(TIMEOUT, "the replica to be in sync", || {
+            let status = site.run(primary, "sleep 0.2; baton status --json || true")?;
+            Ok(status.contains("refuses new connections") && !status.contains("until its replica is in sync"))
+        })?;
+    }
     site.run(primary, "systemctl stop hog late")?;
     site.restore(1 - primary)?;
     ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
@@ -129,5 +137,19 @@ fn an_agent_that_restarts_beside_a_full_redis_leaves_it_alone() -> Result<()> {
         site.inject(Fault::Crash, primary)?;
         site.writer.wait_for_writes(TIMEOUT)?;
         site.baton(&["group", "cleanup", GROUP]).map(drop)
+    })
+}
+
+#[test]
+fn a_primary_steps_down_although_its_mark_cannot_be_removed() -> Result<()> {
+    scenario(Engine::Redis, |site, primary| {
+        // A mount point can be neither deleted nor replaced.
+        let mark = site.run(primary, "ls /run/baton/*.serving")?.trim().to_owned();
+        site.run(primary, &format!("mount --bind {mark} {mark}"))?;
+        site.inject(Fault::Move, primary)?;
+        site.writer.wait_for_writes(TIMEOUT)?;
+        ensure!(site.wait_for_redundancy()? == 1 - primary);
+        survive(site, &[Fault::Move])?;
+        site.run(primary, &format!("umount {mark}")).map(drop)
     })
 }
