@@ -146,10 +146,10 @@ fn a_primary_steps_down_although_its_mark_cannot_be_removed() -> Result<()> {
         // A mount point can be neither deleted nor replaced.
         let mark = site.run(primary, "ls /run/baton/*.serving")?.trim().to_owned();
         site.run(primary, &format!("mount --bind {mark} {mark}"))?;
-        site.inject(Fault::Move, primary)?;
-        site.writer.wait_for_writes(TIMEOUT)?;
-        ensure!(site.wait_for_redundancy()? == 1 - primary);
-        survive(site, &[Fault::Move])?;
-        site.run(primary, &format!("umount {mark}")).map(drop)
+        site.baton(&["group", "stop", GROUP])?;
+        ensure_safe!(!site.sql(primary, "ROLE").is_ok_and(|role| role.contains("master")), "it is still the primary");
+        site.run(primary, &format!("umount {mark}"))?;
+        site.baton(&["group", "start", GROUP])?;
+        site.wait_for_redundancy().map(drop)
     })
 }
