@@ -144,7 +144,7 @@ fn is_authoritative(config: &Config) -> bool {
         RequestSocket::open().and_then(|mut socket| address::list(&mut socket, 0)).unwrap_or_default();
     let has = |ip: IpAddr| local_addresses.iter().any(|found| found.ip == ip);
     let is_member = config.me().is_some_and(|me| me.links.iter().any(|link| has(link.address)))
-        || rustix::system::uname().nodename().to_string_lossy().split('.').next() == Some(&*config.this.name);
+        || baton_host::name().split('.').next() == Some(&*config.this.name);
     // The unit of earlier versions runs this command before the agent, which must start even if a
     // script is missing.
     is_member && rustix::process::geteuid().is_root() && own_service().is_none_or(|unit| unit != "baton.service")

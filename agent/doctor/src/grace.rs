@@ -14,8 +14,8 @@ const LISTED_MAX: usize = 3;
 fn silence_means_crash(config: &Config, is_virtual: bool) -> bool {
     let links = Interfaces::find(config).map(|interfaces| interfaces.links).unwrap_or_default();
     let names: Vec<String> = links.into_iter().map(|link| link.name).collect();
-    let is_detected = !is_virtual && Hardware::default().separate_links(&names).count_ones() >= 2;
-    names.len() >= 2 && config.this.silence_means_crash.unwrap_or(is_detected)
+    let links = Hardware::default().links_that_show_crashes(&names, config.this.silence_means_crash, is_virtual);
+    names.len() >= 2 && links.count_ones() >= 2
 }
 
 /// Returns one finding for each grace period that this node's groups have.

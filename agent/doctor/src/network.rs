@@ -162,7 +162,7 @@ fn sysctl_remedy(finding: &sysctl::Finding) -> String {
 
 fn check_sysctls(config: &Config, interface: &Interface) -> Vec<Finding> {
     let has_ipv6 = config.shared.vip_addresses().any(|vip| vip.is_ipv6());
-    match sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name) {
+    match sysctl::check(&interface.name) {
         Ok(found) => found
             .iter()
             .filter(|f| has_ipv6 || !f.is_for_ipv6())

@@ -46,9 +46,18 @@ impl Hardware {
             || VIRTUAL_FIRMWARE.iter().any(|word| names.contains(word))
     }
 
+    /// Returns one bit for each link whose silence is evidence of a crash. `setting` is `silence_means_crash`.
+    pub fn links_that_show_crashes(&self, interfaces: &[String], setting: Option<bool>, is_virtual: bool) -> u8 {
+        match setting {
+            Some(true) => u8::MAX,
+            None if !is_virtual => self.separate_links(interfaces),
+            Some(false) | None => 0,
+        }
+    }
+
     /// Returns one bit for each of the interfaces that ends in wired ports, none of which it shares with
     /// an earlier one.
-    pub fn separate_links(&self, interfaces: &[String]) -> u8 {
+    fn separate_links(&self, interfaces: &[String]) -> u8 {
         let mut used = BTreeSet::new();
         let mut separate = 0;
         for (name, bit) in interfaces.iter().zip(0..u8::BITS) {

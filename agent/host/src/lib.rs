@@ -25,3 +25,8 @@ pub mod url;
 pub mod version;
 pub mod workers;
 pub mod wrap;
+
+/// Returns this machine's host name, which may include its domain.
+pub fn name() -> String {
+    rustix::system::uname().nodename().to_string_lossy().into_owned()
+}

@@ -17,8 +17,7 @@ use baton_netlink::{
     sysctl,
 };
 
-/// The index of the loopback interface in every network namespace.
-pub const LOOPBACK: u32 = 1;
+pub use baton_netlink::link::LOOPBACK;
 
 /// The loopback interface of the calling thread's network namespace.
 pub(crate) fn loopback() -> Interface {
@@ -124,7 +123,7 @@ pub fn unsuitable_sysctls(config: &Config) -> impl Iterator<Item = sysctl::Findi
     let names = config.me().into_iter().flat_map(|me| &me.interfaces);
     // A missing interface is reported elsewhere as being down.
     let interfaces = names.filter_map(move |name| link::by_name(socket.as_mut()?, name).ok());
-    interfaces.flat_map(|interface| sysctl::check(&sysctl::CLIENT_INTERFACE, &interface.name).unwrap_or_default())
+    interfaces.flat_map(|interface| sysctl::check(&interface.name).unwrap_or_default())
 }
 
 /// Sets the sysctls that a failover needs, except in a trial, and logs each change. Returns those that

@@ -168,7 +168,7 @@ impl Finding {
 ///
 /// # Errors
 /// Fails if a sysctl cannot be read, with ENODEV if the interface does not exist.
-pub fn check(requirements: &'static [Requirement], interface: &str) -> Result<Vec<Finding>, NetlinkError> {
+pub fn check(interface: &str) -> Result<Vec<Finding>, NetlinkError> {
     if !file("ipv4/conf", interface)?.is_dir() {
         return Err(NetlinkError::Refused {
             action: "check the sysctls of",
@@ -178,7 +178,7 @@ pub fn check(requirements: &'static [Requirement], interface: &str) -> Result<Ve
         });
     }
     let mut findings = Vec::new();
-    for requirement in requirements {
+    for requirement in &CLIENT_INTERFACE {
         findings.extend(check_one(requirement, interface)?);
     }
     Ok(findings)
@@ -262,7 +262,7 @@ mod tests {
         for bad in ["../kernel/panic", "ipv4//x", "", "ipv4/conf/../../../kernel/panic"] {
             assert!(matches!(read(bad), Err(NetlinkError::Invalid { .. })), "{bad}");
         }
-        assert!(check(&CLIENT_INTERFACE, "a/../../b").is_err());
+        assert!(check("a/../../b").is_err());
     }
 
     #[test]

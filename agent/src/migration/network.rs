@@ -16,7 +16,6 @@ use baton_netlink::{
 };
 use baton_resources::{BuildContext, Context, Notifier, Operation, Resource, build_section};
 
-const LOOPBACK_INDEX: u32 = 1;
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the groups that may run on this node, with their VIPs and resources even in a trial.
@@ -31,7 +30,7 @@ pub fn held_groups(config: &Config) -> Result<BTreeSet<GroupId>> {
 
 pub fn groups_among<'a>(config: &Config, assigned: impl Iterator<Item = &'a AssignedAddress>) -> BTreeSet<GroupId> {
     // With direct routing, every real server has the VIP on its loopback interface.
-    let present: BTreeSet<IpAddr> = assigned.filter(|it| it.index != LOOPBACK_INDEX).map(|it| it.ip).collect();
+    let present: BTreeSet<IpAddr> = assigned.filter(|it| it.index != link::LOOPBACK).map(|it| it.ip).collect();
     let held = local_groups(config).filter(|group| distinctive_vips(group).iter().any(|vip| present.contains(vip)));
     held.map(|group| group.id.clone()).collect()
 }
@@ -62,7 +61,7 @@ pub fn remove_local_routes(config: &Config) -> Result<()> {
 
 /// The metric distinguishes the route from the one that the kernel removes together with the address.
 fn local_route(vip: IpAddr) -> Route {
-    Route { metric: Some(1), ..Route::local(vip, LOOPBACK_INDEX) }
+    Route { metric: Some(1), ..Route::local(vip, link::LOOPBACK) }
 }
 
 /// Adds a group's addresses, routes and rules as a serving agent does.
@@ -93,7 +92,7 @@ pub async fn remove_duplicates(config: &Config) -> Result<()> {
     let mut assigned = address::list(&mut socket, 0)?;
     for name in config.me().into_iter().flat_map(|me| &me.interfaces) {
         let index = link::by_name(&mut socket, name)?.index;
-        assigned.retain(|other| other.index != index && other.index != LOOPBACK_INDEX);
+        assigned.retain(|other| other.index != index && other.index != link::LOOPBACK);
     }
     for group in local_groups(config) {
         let mut duplicates = group.clone();

@@ -348,11 +348,10 @@ pub(crate) fn identify_local_member(
     voters: &BTreeMap<VoterId, Voter>,
     m: &mut Diagnostics<'_>,
 ) -> Option<VoterId> {
-    let host = || rustix::system::uname().nodename().to_string_lossy().into_owned();
     let (name, how) = match (given, &raw.name) {
         (Some(name), _) => (name.to_owned(), "from `--name`"),
         (None, Some(name)) => (name.value.clone(), "from `[this] name`"),
-        (None, None) => (host(), "its host name"),
+        (None, None) => (baton_host::name(), "its host name"),
     };
     let found = voters.values().find(|v| *v.name == *name).map(|v| v.id);
     // If there are no members, a more important error has already been reported.

@@ -5,9 +5,6 @@ use std::{fs, time::Duration};
 use super::Process;
 use crate::clock;
 
-/// `USER_HZ` is 100 on every architecture that Baton supports.
-const TICK: Duration = Duration::from_millis(10);
-
 impl Process {
     /// All processes in the network namespace of the calling thread.
     pub fn in_current_netns() -> impl Iterator<Item = Self> {
@@ -19,7 +16,7 @@ impl Process {
 
     /// The time since the process started.
     pub fn age(&self) -> Duration {
-        Duration::from_nanos(clock::now()).saturating_sub(TICK.mul_f64(self.started() as f64))
+        Duration::from_nanos(clock::now()).saturating_sub(super::stat::TICK.mul_f64(self.started() as f64))
     }
 
     /// Returns the systemd service whose cgroup contains the process.

@@ -2,7 +2,7 @@
 //! closes when the process exits. The start time tells the process from a later one with its PID.
 
 use std::{
-    fs, io,
+    io,
     os::fd::{AsFd as _, OwnedFd},
     thread,
     time::Duration,
@@ -14,7 +14,7 @@ use rustix::{
     process::{Pid, PidfdFlags, WaitId, WaitIdOptions, getpid, pidfd_open, waitid},
 };
 
-use super::{parse_stat, stat, to_pid, wait};
+use super::{Stat, to_pid, wait};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -45,7 +45,7 @@ pub(super) fn of_any_process(pid: u32, started: u64) -> io::Result<OwnedFd> {
 
 /// An error such as a lack of descriptors is no evidence of an exit.
 fn has_exited(pid: u32, started: u64) -> bool {
-    match stat(pid) {
+    match Stat::of_running(pid) {
         Ok(stat) => stat.started != started,
         Err(error) => error.kind() == io::ErrorKind::NotFound,
     }
@@ -53,9 +53,8 @@ fn has_exited(pid: u32, started: u64) -> bool {
 
 /// Returns the PID while it belongs to the process, which may be a zombie.
 pub(super) fn unless_reused(pid: u32, started: u64) -> Result<Pid, Errno> {
-    let text = fs::read(format!("/proc/{pid}/stat")).unwrap_or_default();
-    match (parse_stat(&text), to_pid(pid)) {
-        (Some(stat), Ok(pid)) if stat.started == started => Ok(pid),
+    match (Stat::of(pid), to_pid(pid)) {
+        (Ok(stat), Ok(pid)) if stat.started == started => Ok(pid),
         _ => Err(Errno::SRCH),
     }
 }
@@ -74,7 +73,7 @@ mod tests {
     fn the_pipe_closes_when_the_process_exits() {
         for watch in [of_child, of_any_process] {
             let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-            let started = stat(child.id()).unwrap().started;
+            let started = Stat::of_running(child.id()).unwrap().started;
             let pipe = watch(child.id(), started).unwrap();
             assert_eq!(wait(&[pipe.as_fd()], Some(3 * POLL_INTERVAL)).unwrap(), [false]);
             assert_eq!(unless_reused(child.id(), started + 1), Err(Errno::SRCH));

@@ -8,6 +8,7 @@ mod exit_pipe;
 mod fork;
 mod launch;
 mod run;
+mod stat;
 mod supervised;
 
 use std::{
@@ -31,6 +32,8 @@ pub use exit_pipe::try_pidfd;
 pub use fork::CgroupEntry;
 pub use launch::{Launch, PATH, launch};
 pub use run::{CommandOutput, run, run_with_environment, run_with_input, spawn};
+pub(crate) use stat::Stat;
+pub use stat::terminal_of;
 pub use supervised::{set_supervisor_command, supervise};
 
 /// Identifies a process on a machine, even across restarts of the agent.
@@ -80,21 +83,6 @@ impl fmt::Display for ExitReason {
     }
 }
 
-/// Selected fields of /proc/PID/stat.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Stat {
-    state: u8,
-    parent: u32,
-    session: u32,
-    /// The `PF_*` flags of linux/sched.h.
-    flags: u32,
-    started: u64,
-    /// The signals that are pending for this thread only.
-    pending: u64,
-    /// The wait(2) status. It is 0 while the process runs, and if the caller may not trace it.
-    exit_code: u32,
-}
-
 /// From linux/sched.h.
 const PF_EXITING: u32 = 0x4;
 /// The thread was killed by a signal. This also applies to the other threads of a process that
@@ -109,17 +97,21 @@ impl Process {
     /// # Errors
     /// Returns `NotFound` if the process does not exist or is a zombie.
     pub fn open(pid: u32) -> io::Result<Self> {
-        let process = Self::watch(pid, exit_pipe::of_any_process)?;
-        if process.has_exited() || !is_alive(pid) { Err(io::ErrorKind::NotFound.into()) } else { Ok(process) }
+        let process = Self::watch(pid, Stat::of_running, exit_pipe::of_any_process)?;
+        if process.has_exited() { Err(io::ErrorKind::NotFound.into()) } else { Ok(process) }
     }
 
     /// Opens a child that may have exited. The child has not been reaped, so its PID is still
     /// valid.
     fn child(pid: u32) -> io::Result<Self> {
-        Self::watch(pid, exit_pipe::of_child)
+        Self::watch(pid, Stat::of, exit_pipe::of_child)
     }
 
-    fn watch(pid: u32, substitute: fn(u32, u64) -> io::Result<OwnedFd>) -> io::Result<Self> {
+    fn watch(
+        pid: u32,
+        describe: fn(u32) -> io::Result<Stat>,
+        substitute: fn(u32, u64) -> io::Result<OwnedFd>,
+    ) -> io::Result<Self> {
         let pidfd = match pidfd_open(to_pid(pid)?, PidfdFlags::empty()) {
             Ok(fd) => Some(fd),
             // A seccomp filter may answer either.
@@ -128,7 +120,7 @@ impl Process {
             Err(error) => return Err(error.into()),
         };
         // The start time is read after opening the pidfd, which shows an exit in between.
-        let started = parse_stat(&fs::read(format!("/proc/{pid}/stat"))?).ok_or(io::ErrorKind::InvalidData)?.started;
+        let started = describe(pid)?.started;
         let is_pidfd = pidfd.is_some();
         let fd = pidfd.map_or_else(|| substitute(pid, started), Ok)?;
         Ok(Self { pid, started, fd, is_pidfd, exit_status: OnceLock::new() })
@@ -177,7 +169,7 @@ impl Process {
         for thread in fs::read_dir(dir).ok()?.filter_map(Result::ok) {
             // A thread that has disappeared has exited.
             let Ok(text) = fs::read(thread.path().join("stat")) else { continue };
-            let stat = parse_stat(&text)?;
+            let stat = Stat::parse(&text)?;
             let is_main_thread = thread.file_name().to_str() == Some(self.pid.to_string().as_str());
             let killed = stat.pending & SIGKILL_BIT != 0;
             if (is_main_thread && stat.started != self.started) || (stat.flags & PF_EXITING == 0 && !killed) {
@@ -214,7 +206,7 @@ impl Process {
 
     /// Returns the parent's PID.
     pub fn parent(&self) -> io::Result<u32> {
-        stat(self.pid).map(|s| s.parent)
+        Stat::of_running(self.pid).map(|s| s.parent)
     }
 
     /// Sends a signal. Fails if the process has exited.
@@ -275,7 +267,7 @@ impl Process {
     /// after it has been reaped, and for exit code 0, which /proc does not distinguish from an
     /// unknown status.
     pub fn zombie_status(&self) -> Option<ExitReason> {
-        let stat = parse_stat(&fs::read(format!("/proc/{}/stat", self.pid)).ok()?)?;
+        let stat = Stat::of(self.pid).ok()?;
         (stat.state == b'Z' && stat.started == self.started && stat.exit_code != 0).then(|| ended(stat.exit_code))
     }
 
@@ -329,7 +321,7 @@ pub fn session(leader: &Identity) -> io::Result<Vec<u32>> {
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else { continue };
         // Skip processes that exit during the scan.
-        let Ok(stat) = stat(pid) else { continue };
+        let Ok(stat) = Stat::of_running(pid) else { continue };
         let reused = pid == leader.pid && stat.started != leader.started;
         if stat.session == leader.pid && stat.started >= leader.started && !reused {
             found.push(pid);
@@ -340,7 +332,7 @@ pub fn session(leader: &Identity) -> io::Result<Vec<u32>> {
 
 /// Returns whether a process exists and is not a zombie.
 pub fn is_alive(pid: u32) -> bool {
-    stat(pid).is_ok()
+    Stat::of_running(pid).is_ok()
 }
 
 impl AsFd for Process {
@@ -366,32 +358,6 @@ pub fn wait(fds: &[BorrowedFd<'_>], timeout: Option<Duration>) -> io::Result<Vec
 /// Returns the kernel's boot ID.
 pub fn boot() -> io::Result<String> {
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
-}
-
-fn stat(pid: u32) -> io::Result<Stat> {
-    let text = fs::read(format!("/proc/{pid}/stat"))?;
-    let stat = parse_stat(&text).ok_or(io::ErrorKind::InvalidData)?;
-    // A zombie has exited, although its PID is still in use.
-    if matches!(stat.state, b'Z' | b'X') { Err(io::ErrorKind::NotFound.into()) } else { Ok(stat) }
-}
-
-/// The command name may contain any character, so fields are counted from the last closing
-/// parenthesis.
-fn parse_stat(text: &[u8]) -> Option<Stat> {
-    let end = text.iter().rposition(|b| *b == b')')?;
-    let rest = std::str::from_utf8(text.get(end + 1..)?).ok()?;
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    // Fields are numbered as in proc_pid_stat(5), where the state is field 3.
-    let field = |number: usize| fields.get(number - 3).copied();
-    Some(Stat {
-        state: *field(3)?.as_bytes().first()?,
-        parent: field(4)?.parse().ok()?,
-        session: field(6)?.parse().ok()?,
-        flags: field(9)?.parse().ok()?,
-        started: field(22)?.parse().ok()?,
-        pending: field(31)?.parse().ok()?,
-        exit_code: field(52)?.parse().ok()?,
-    })
 }
 
 #[cfg(test)]
@@ -438,10 +404,10 @@ mod tests {
     fn names_with_parentheses_do_not_shift_the_fields() {
         let line = b"42 (a) b (c)) S 7 42 41 0 -1 4194308 1 0 0 0 0 0 0 0 20 0 1 0 12345 0 0 18446744073709551615 1 1 0 0 0 256 \
             0 0 0 0 0 0 17 1 0 0 0 0 0 0 0 0 0 0 0 0 9";
-        let stat = parse_stat(line).unwrap();
+        let stat = Stat::parse(line).unwrap();
         assert_eq!((stat.state, stat.parent, stat.session, stat.started), (b'S', 7, 41, 12_345));
         assert_eq!((stat.flags & PF_EXITING, stat.pending, stat.exit_code), (PF_EXITING, SIGKILL_BIT, 9));
-        assert_eq!(parse_stat(b"42 (a"), None);
-        assert_eq!(parse_stat(b"42 (a) S 1 2"), None);
+        assert_eq!(Stat::parse(b"42 (a"), None);
+        assert_eq!(Stat::parse(b"42 (a) S 1 2"), None);
     }
 }

@@ -1,8 +1,6 @@
 //! Finds the workers that hang. It waits for no lock, and wakes no idle worker.
 
 use std::{
-    fs,
-    ops::Range,
     ptr,
     sync::{
         Weak,
@@ -20,6 +18,7 @@ use super::{
     ALL, Worker, faults,
     run::{NEW, Run},
 };
+use crate::process::Stat;
 
 pub const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Counting the checks, and not the time, excuses a pause of the whole machine.
@@ -78,12 +77,8 @@ impl Stalls {
 
 /// Returns the CPU time of one of the agent's threads, unless it sleeps.
 fn cpu_time_if_runnable(thread: i32) -> Option<Duration> {
-    // The user and the system time, counted from the state, in hundredths of a second.
-    const TIMES: Range<usize> = 11..13;
-    let stat = fs::read_to_string(format!("/proc/self/task/{thread}/stat")).ok()?;
-    let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
-    let ticks: u64 = fields.get(TIMES)?.iter().filter_map(|field| field.parse::<u64>().ok()).sum();
-    (fields[0] == "R").then(|| Duration::from_millis(10 * ticks))
+    let stat = Stat::read(format!("/proc/self/task/{thread}/stat")).ok()?;
+    (stat.state == b'R').then(|| stat.cpu_time())
 }
 
 impl Supervision {

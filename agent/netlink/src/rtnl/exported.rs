@@ -13,7 +13,6 @@ use crate::{NetlinkError, RequestSocket, address::host_prefix, batch::Batch};
 
 /// The `rtm_protocol` of these routes. The value is unassigned in linux/rtnetlink.h.
 const PROTOCOL: u8 = 212;
-const LOOPBACK_INDEX: u32 = 1;
 /// A VIP has several routes only while one replaces another, or if an agent died at that moment.
 const ROUTES_PER_VIP_MAX: usize = 4;
 
@@ -69,7 +68,7 @@ pub fn remove(socket: &mut RequestSocket, table: u32, vips: &[IpAddr]) -> Result
 /// Makes the kernel accept packets for the VIPs although no interface has them, or ends that.
 /// Returns the number of changes.
 pub fn set_local(socket: &mut RequestSocket, vips: &[IpAddr], present: bool) -> Result<usize, NetlinkError> {
-    let routes: Vec<_> = vips.iter().map(|vip| Route::local(*vip, LOOPBACK_INDEX)).collect();
+    let routes: Vec<_> = vips.iter().map(|vip| Route::local(*vip, super::link::LOOPBACK)).collect();
     if present { restore(socket, &routes) } else { delete(socket, &routes) }
 }
 

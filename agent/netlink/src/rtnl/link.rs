@@ -13,6 +13,9 @@ use netlink_packet_route::{
 
 use crate::{NetlinkError, RequestSocket, error::UNDECODABLE, transport::wire};
 
+/// Loopback is the first interface of every network namespace (`LOOPBACK_IFINDEX`, include/net/flow.h).
+pub const LOOPBACK: u32 = 1;
+
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Mac(pub [u8; 6]);

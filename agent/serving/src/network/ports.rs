@@ -25,11 +25,7 @@ impl Ports {
         let hardware = Hardware::default();
         let length = nanos(hardware.bond_delay(links));
         Self {
-            separate_links: match config.this.silence_means_crash {
-                Some(true) => u8::MAX,
-                None if !is_virtual => hardware.separate_links(links),
-                Some(false) | None => 0,
-            },
+            separate_links: hardware.links_that_show_crashes(links, config.this.silence_means_crash, is_virtual),
             bond_delay: (length > 0).then_some(Delay { kind: DelayKind::Bond, node: config.this.id, length }),
         }
     }

@@ -10,6 +10,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use baton_host::process::terminal_of;
+
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::mountinfo::{Dev, Mount, process_name, processes};
@@ -144,13 +146,9 @@ pub fn uses_of(pid: u32, scope: &SearchScope) -> Vec<&'static str> {
 /// Returns whether a process belongs to someone's terminal session on this machine. The console of
 /// a container does not count, and neither does a terminal that the agent itself was started from.
 pub fn is_interactive(pid: u32) -> bool {
-    let terminal = |pid: u32| {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(4)?.parse::<i64>().ok().filter(|device| *device != 0)
-    };
     let namespace = |pid: u32| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let agent = std::process::id();
-    terminal(pid).is_some_and(|device| Some(device) != terminal(agent)) && namespace(pid) == namespace(agent)
+    terminal_of(pid).is_some_and(|device| Some(device) != terminal_of(agent)) && namespace(pid) == namespace(agent)
 }
 
 /// Describes the swap files, loop devices and kernel NFS exports on the filesystem, each with the

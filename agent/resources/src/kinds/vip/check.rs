@@ -10,9 +10,6 @@ use baton_netlink::{
     link_cache,
 };
 
-/// LOOPBACK_IFINDEX (include/net/flow.h).
-const LOOPBACK: u32 = 1;
-
 /// Returns warnings about VIPs that seem to conflict with this machine's addresses.
 ///
 /// They are not errors, because a previous agent may have left a VIP as the only address of an
@@ -35,7 +32,7 @@ fn find_problems(config: &Config, socket: &mut RequestSocket) -> Result<Vec<Stri
     let vips = || config.shared.groups.values().flat_map(|group| &group.vips);
     let all: BTreeSet<IpAddr> = vips().map(|vip| vip.address).collect();
     let own: Vec<&AssignedAddress> =
-        present.iter().filter(|found| found.index != LOOPBACK && !found.deprecated).collect();
+        present.iter().filter(|found| found.index != baton_netlink::link::LOOPBACK && !found.deprecated).collect();
     let machine = LocalAddresses { links: &links, own: &own, vips: &all };
     let interfaces = me.interfaces.iter().filter_map(|device| links.iter().find(|link| link.has_name(device)));
     warnings.extend(interfaces.filter_map(|interface| enslaved_interface_warning(interface, links.iter())));

@@ -19,12 +19,10 @@ use super::{
 use baton_netlink::{
     NetlinkError, RequestSocket,
     address::{self, Address, AddressSet, Scope},
+    link::LOOPBACK,
     route, vrf,
 };
 
-/// Loopback is the first interface of every network namespace (LOOPBACK_IFINDEX,
-/// include/net/flow.h).
-const INDEX: u32 = 1;
 /// A group with more IPv4 VIPs uses local routes for them.
 const IPV4_ADDRESSES_MAX: usize = 8;
 
@@ -54,7 +52,7 @@ impl Loopback {
         let mut devices: BTreeMap<Arc<str>, (Arc<str>, u32)> = BTreeMap::new();
         let address = |spec: &VipSpec| {
             let (device, index) = devices.entry(Arc::clone(&spec.interface)).or_insert_with_key(|interface| {
-                vrf::of_interface(interface).map_or(("lo".into(), INDEX), |vrf| (vrf.name.into(), vrf.index))
+                vrf::of_interface(interface).map_or(("lo".into(), LOOPBACK), |vrf| (vrf.name.into(), vrf.index))
             });
             Address {
                 ip: spec.ip,
@@ -69,7 +67,7 @@ impl Loopback {
             }
         };
         let (ipv4, ipv6): (Vec<_>, Vec<_>) = specs.map(address).partition(|address| address.ip.is_ipv4());
-        let uses_routes = ipv4.len() > IPV4_ADDRESSES_MAX && ipv4.iter().all(|address| address.index == INDEX);
+        let uses_routes = ipv4.len() > IPV4_ADDRESSES_MAX && ipv4.iter().all(|address| address.index == LOOPBACK);
         Ok(Self {
             routed: if uses_routes { ipv4.len() } else { 0 },
             set: AddressSet::new([ipv4, ipv6].concat())?,
@@ -146,7 +144,7 @@ impl Loopback {
         }
         // One system call adds or deletes all routes, so the first one stands for the others.
         let first = self.set.addresses().first().filter(|_| self.routed > 0);
-        if first.and_then(|first| route::next_hop(requests, first.ip, None)).is_some_and(|hop| hop.index == INDEX) {
+        if first.and_then(|first| route::next_hop(requests, first.ip, None)).is_some_and(|hop| hop.index == LOOPBACK) {
             count += self.routed;
         }
         Ok(count.min(ours.len()))
