@@ -11,12 +11,14 @@ mod order;
 
 use std::{
     fmt, io,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
 };
+
+use aya::programs::TcAttachType;
 
 pub(crate) use self::clsact::refuse_ingress_qdisc;
 pub use self::hooks::{Chain, Hook, Mechanism};
@@ -29,7 +31,7 @@ use crate::{
     Interface, KernelConfig, KernelError,
     bpf::{
         bpffs,
-        object::{self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, TUNNEL_EGRESS},
+        object::{self, GATE_EGRESS, GATE_INGRESS, GATE_OTHER, HEARTBEAT_INGRESS, TUNNEL_EGRESS},
     },
     host,
     interfaces::{self, LOOPBACK},
@@ -128,7 +130,7 @@ impl Attachments {
         }
     }
 
-    /// Returns the gate programs that were removed or no longer run first. Interfaces that no
+    /// Returns the gate and heartbeat programs that were removed or no longer run first. Interfaces that no
     /// longer exist are ignored. If there are many other interfaces, each call checks some of them.
     pub(crate) fn displaced(&self) -> Vec<DisplacedProgram> {
         let hooks = self.hooks();
@@ -136,8 +138,8 @@ impl Attachments {
             hooks.iter().filter(|hook| [GATE_OTHER, TUNNEL_EGRESS].contains(&hook.program)).collect();
         let mut turns = others.chunks(ATTACHED_MAX + baton_ebpf::wire::LINKS_MAX);
         let others = turns.nth(self.searches.fetch_add(1, Relaxed) % turns.len().max(1)).unwrap_or_default();
-        let clients = hooks.iter().filter(|hook| [GATE_INGRESS, GATE_EGRESS].contains(&hook.program));
-        let doubtful = clients.chain(others.iter().copied()).filter(|hook| !hook.is_certainly_first(&hooks));
+        let own = hooks.iter().filter(|hook| [GATE_INGRESS, GATE_EGRESS, HEARTBEAT_INGRESS].contains(&hook.program));
+        let doubtful = own.chain(others.iter().copied()).filter(|hook| !hook.is_certainly_first(&hooks));
         let found = doubtful.filter_map(|hook| {
             let before = hook.programs_before().ok()?;
             let removed = before.is_none();
@@ -158,10 +160,26 @@ impl Attachments {
         config.others.retain(exists);
         config.links.retain(|link| exists(&link.interface));
         let dir = bpffs::version_dir(&self.node_dir);
+        self.rescue_heartbeats(&config, &dir);
         let mut ebpf = object::load(Some(&dir), !config.macs.is_empty())?;
         let hooks = attach_programs(&mut ebpf, &dir, &self.node_dir, &config, &plan(&config, Some(nftables))?)?;
         *lock(&self.hooks) = Arc::from(hooks);
         Ok(())
+    }
+
+    /// Puts the heartbeat program in front on the links whose gate is displaced. A chain takes no program twice, so
+    /// the gate has to be verified again, which takes longer than a lease.
+    fn rescue_heartbeats(&self, config: &KernelConfig, dir: &Path) {
+        let voter = clsact::voter(config);
+        let mut attacher = Attacher { ebpf: None, dir, chain: config.chain, voter, hooks: Vec::new() };
+        for hook in self.hooks().iter().filter(|hook| hook.program == GATE_INGRESS) {
+            if config.present_links().any(|link| link.interface == hook.interface)
+                && hook.is_first() == Some(false)
+                && let Err(error) = attacher.tc(HEARTBEAT_INGRESS, &hook.interface, TcAttachType::Ingress, None)
+            {
+                tracing::debug!(%error, "cannot handle heartbeats until the gate is restored");
+            }
+        }
     }
 
     /// Returns the client-facing interfaces that have a foreign XDP program, with the program's ID.

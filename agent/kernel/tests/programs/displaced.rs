@@ -12,7 +12,9 @@ use crate::support::{
     namespace::{BpfMount, Namespace, wait_until},
 };
 use baton_host::clock;
-use baton_kernel::{self as kernel, Chain, GateFault, GateTest, Hook, Interface, Kernel, KernelConfig, Mechanism};
+use baton_kernel::{
+    self as kernel, Chain, GateFault, GateTest, Hook, Interface, Kernel, KernelConfig, LinkConfig, LinkHook, Mechanism,
+};
 use baton_types::ids::VoterId;
 
 /// A machine with one client-facing interface, connected to another namespace.
@@ -168,4 +170,31 @@ fn test_packets_show_in_which_direction_the_gate_is_bypassed() {
             assert_eq!(test.send_packets(), []);
         }
     });
+}
+
+#[test]
+fn heartbeats_are_handled_first_again_before_the_gate_has_been_verified() {
+    if !kernel::Features::detect().atomic_exchange {
+        return;
+    }
+    let machine = Machine::new();
+    let mut config = machine.config(Chain::Clsact);
+    config.links = vec![LinkConfig { interface: config.client_interfaces[0].clone(), hook: LinkHook::Auto }];
+    let kernel = machine.attach(config);
+    let mut foreign = foreign_program::load(machine.mount.path());
+    machine.namespace.run(move || replace(&mut foreign));
+    let names = || machine.filters().into_iter().map(|(_, name)| name).collect::<Vec<_>>();
+    assert_eq!(names(), ["stranger", "gate_ingress"]);
+
+    // The repair fails before it has verified anything.
+    let node = machine.mount.path().join("baton/test-one");
+    let map = std::fs::read_dir(node).unwrap().flatten().next().unwrap().path().join("CONTROL");
+    std::fs::remove_file(&map).unwrap();
+    std::fs::create_dir(&map).unwrap();
+    let kernel = machine.namespace.run(move || kernel.reattach().map_or(kernel, |()| panic!("a map is missing")));
+    assert_eq!(names(), ["beat_ingress", "stranger", "gate_ingress"]);
+
+    std::fs::remove_dir(&map).unwrap();
+    machine.namespace.run(move || kernel.reattach()).unwrap();
+    assert_eq!(names(), ["gate_ingress", "stranger"]);
 }
