@@ -14,19 +14,51 @@ use baton_types::ids::{GroupId, Role, VoterId};
 /// A reason to refuse an order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Blocker {
+    #[serde(default)]
+    pub code: Code,
     /// The cause and the next step.
     pub text: String,
     /// Whether `--force` overrides it, because the change itself would work.
     pub can_force: bool,
 }
 
+/// The kind of a [`Blocker`] (docs/reference/api.md).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Code {
+    NoQuorum,
+    MemberUnreachable,
+    Unfinished,
+    ConfigurationDiffers,
+    Risk,
+    CannotInspect,
+    RequirementMissing,
+    OldDaemonStopped,
+    BoundUnit,
+    VipsDiffer,
+    StaticSection,
+    ScriptStopsKeepalived,
+    IpvsFile,
+    UnsupervisedResources,
+    StatefulGroup,
+    TwoHolders,
+    OwnerUnknown,
+    OwnerIneligible,
+    GroupMoving,
+    GroupStopped,
+    /// The member that has found it runs another version.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
 impl Blocker {
-    pub fn new(text: impl Into<String>) -> Self {
-        Self { text: text.into(), can_force: false }
+    pub fn new(code: Code, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), can_force: false }
     }
 
-    pub fn unless_forced(text: impl Into<String>) -> Self {
-        Self { text: text.into(), can_force: true }
+    pub fn unless_forced(code: Code, text: impl Into<String>) -> Self {
+        Self { code, text: text.into(), can_force: true }
     }
 }
 
@@ -90,17 +122,24 @@ impl Situation<'_> {
                     self.config.port
                 );
                 let has_state = self.config.groups.values().any(Group::has_state);
-                blockers.push(Blocker { text, can_force: target == Side::OldDaemon && !has_state });
+                blockers.push(Blocker {
+                    code: Code::MemberUnreachable,
+                    text,
+                    can_force: target == Side::OldDaemon && !has_state,
+                });
                 continue;
             };
             if !report.progress.is_finished() {
                 let operation = report.progress.attempt.target.operation();
-                blockers.push(Blocker::unless_forced(format!("{name} has not finished the {operation}; wait for it")));
+                blockers.push(Blocker::unless_forced(
+                    Code::Unfinished,
+                    format!("{name} has not finished the {operation}; wait for it"),
+                ));
             }
             let is_stopped = member.role == Role::Node && !report.survey.is_old_daemon_running;
             if target == Side::Baton && is_stopped && self.is_old_daemon_running() {
                 let text = format!("{} is not running on {name}, but Baton would use that node", self.old_daemon);
-                blockers.push(Blocker::unless_forced(text));
+                blockers.push(Blocker::unless_forced(Code::OldDaemonStopped, text));
             }
             for blocker in &report.survey.blockers {
                 blockers.push(Blocker { text: format!("{name}: {}", blocker.text), ..*blocker });
@@ -117,26 +156,34 @@ impl Situation<'_> {
             return Ok(None);
         }
         if group.has_state() {
-            return Err(Blocker::new(format!(
-                "{name} has storage or a database, which cannot change daemons while it runs; stop {old} and its \
+            return Err(Blocker::new(
+                Code::StatefulGroup,
+                format!(
+                    "{name} has storage or a database, which cannot change daemons while it runs; stop {old} and its \
                  resources on all nodes first"
-            )));
+                ),
+            ));
         }
         match holders[..] {
             [holder] => Ok(Some(holder)),
-            [first, second, ..] => Err(Blocker::new(format!(
-                "both {} and {} have VIPs of {name}; check that {old} can communicate between them",
-                self.config.name_of(first),
-                self.config.name_of(second)
-            ))),
-            [] if !group.vips.is_empty() => {
-                Err(Blocker::unless_forced(format!("no node has the VIPs of {name}; see the log of {old}")))
-            }
+            [first, second, ..] => Err(Blocker::new(
+                Code::TwoHolders,
+                format!(
+                    "both {} and {} have VIPs of {name}; check that {old} can communicate between them",
+                    self.config.name_of(first),
+                    self.config.name_of(second)
+                ),
+            )),
+            [] if !group.vips.is_empty() => Err(Blocker::unless_forced(
+                Code::OwnerUnknown,
+                format!("no node has the VIPs of {name}; see the log of {old}"),
+            )),
             [] => match order.owners.get(name) {
                 Some(owner) => Ok(Some(*owner)),
-                None => {
-                    Err(Blocker::new(format!("{name} has no VIP that shows where it runs; add `--owner {name}=NODE`")))
-                }
+                None => Err(Blocker::new(
+                    Code::OwnerUnknown,
+                    format!("{name} has no VIP that shows where it runs; add `--owner {name}=NODE`"),
+                )),
             },
         }
     }
@@ -145,10 +192,13 @@ impl Situation<'_> {
         let name = &group.id;
         let owner = self.owners.get(name).copied();
         if group.has_state() && owner.is_some() {
-            return Err(Blocker::new(format!(
-                "{name} has storage or a database, which cannot change daemons while it runs; run `baton group stop \
+            return Err(Blocker::new(
+                Code::StatefulGroup,
+                format!(
+                    "{name} has storage or a database, which cannot change daemons while it runs; run `baton group stop \
                  {name}` first"
-            )));
+                ),
+            ));
         }
         Ok(owner)
     }

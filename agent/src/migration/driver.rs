@@ -1,6 +1,6 @@
 //! Takes the steps of the newest attempt, one after another.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use anyhow::Result;
 use tokio::time::{Instant, sleep, timeout};
@@ -78,7 +78,7 @@ impl Migration {
     }
 
     /// Undoes a cutover as soon as an owner has died, also during a step. Its clients wait until the old daemon
-    /// runs again and has held its election.
+    /// runs again.
     pub(super) async fn watch_owners(self: Arc<Self>) {
         let mut changes = self.record.subscribe();
         loop {
@@ -125,9 +125,10 @@ impl Migration {
     }
 
     fn next(&self, progress: &Progress, busy_since: Instant) -> Next {
-        let reports = self.all_reports();
+        let known: BTreeMap<VoterId, Progress> =
+            self.known().peers.iter().map(|(id, heard)| (*id, heard.report.progress.clone())).collect();
         progress.next(self.config().this.id, |member| Peer {
-            progress: reports.get(&member).map(|report| &report.progress),
+            progress: known.get(&member),
             is_lost: self.is_lost(member, Some(busy_since))
                 || (progress.attempt.lost_owner == Some(member) && !self.has_heartbeats(member)),
         })

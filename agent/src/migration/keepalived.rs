@@ -24,10 +24,13 @@ use baton_config::{Config, Group, Probe};
 use baton_host::{files::parent_dir, tasks::spawn_blocking};
 use baton_import::keepalived::{
     installed::{Installation, Running},
-    resolved::Served,
+    resolved::Selection,
     stops_keepalived,
 };
-use baton_migration::{Survey, readiness::Blocker};
+use baton_migration::{
+    Survey,
+    readiness::{Blocker, Code},
+};
 use baton_netlink::{
     RequestSocket, address,
     inherited::{self, Destination},
@@ -47,20 +50,18 @@ const START_TIME: Duration = Duration::from_millis(500);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns the keepalived that the cluster replaces, if it is running.
-pub fn find(config: &Config, known: &Installation) -> Option<Running> {
-    match Running::with_vip_of(config.as_written()) {
+pub async fn find(config: &Arc<Config>, known: &Installation) -> Result<Option<Running>> {
+    let config = Arc::clone(config);
+    let file = known.file.clone();
+    let search = move || match Running::with_vip_of(config.as_written()) {
         Some((running, _)) => Some(running),
-        None => Running::all().into_iter().find(|running| running.runs_vrrp && running.installation.file == known.file),
-    }
+        None => Running::all().into_iter().find(|running| running.runs_vrrp && running.installation.file == file),
+    };
+    Ok(spawn_blocking(search).await?)
 }
 
 pub async fn survey(config: &Arc<Config>, known: &Installation) -> Result<Survey> {
-    let running = spawn_blocking({
-        let config = Arc::clone(config);
-        let known = known.clone();
-        move || find(&config, &known)
-    });
-    let running = running.await?;
+    let running = find(config, known).await?;
     let mut survey = Survey { is_old_daemon_running: running.is_some(), ..Survey::default() };
     if config.is_trial() && running.is_none() {
         return Ok(survey);
@@ -72,7 +73,9 @@ pub async fn survey(config: &Arc<Config>, known: &Installation) -> Result<Survey
     if config.is_trial()
         && let Some(bound) = units::bus().bound_by(unit).await?.first()
     {
-        survey.blockers.push(Blocker::new(format!("{bound} would stop with keepalived; remove its `BindsTo=`")));
+        survey
+            .blockers
+            .push(Blocker::new(Code::BoundUnit, format!("{bound} would stop with keepalived; remove its `BindsTo=`")));
     }
     Ok(survey)
 }
@@ -87,27 +90,34 @@ fn differences(config: &Config, installation: &Installation) -> Result<Vec<Block
     if let Some(vip) = theirs.difference(&ours).next() {
         // After a cutover, that VIP would stay on this node without any daemon.
         let text = format!("only {file} has the VIP {vip}; add it with `baton config edit`");
-        return Ok(vec![Blocker { text, can_force: !config.is_trial() }]);
+        return Ok(vec![Blocker { code: Code::VipsDiffer, text, can_force: !config.is_trial() }]);
     }
     if let Some(vip) = ours.difference(&theirs).next() {
-        found.push(format!("{file} does not have the VIP {vip}; add it there, or remove it with `baton config edit`"));
+        let text = format!("{file} does not have the VIP {vip}; add it there, or remove it with `baton config edit`");
+        found.push(Blocker::unless_forced(Code::VipsDiffer, text));
     }
     if config.is_trial() {
-        found.extend(resolved.static_section().map(|section| {
-            format!("the `{section}` of {file} would be missing after a reboot; move it to the network configuration")
-        }));
-        found.extend(script_that_stops_keepalived(config, installation).map(|script| {
-            format!("{script} stops keepalived to cause a failover; make it exit with status 1 instead")
-        }));
+        if let Some(section) = resolved.static_section() {
+            let text = format!(
+                "the `{section}` of {file} would be missing after a reboot; move it to the network configuration"
+            );
+            found.push(Blocker::unless_forced(Code::StaticSection, text));
+        }
+        if let Some(script) = script_that_stops_keepalived(config, installation) {
+            let text = format!("{script} stops keepalived to cause a failover; make it exit with status 1 instead");
+            found.push(Blocker::unless_forced(Code::ScriptStopsKeepalived, text));
+        }
         let runs_ipvs = network::local_groups(config).flat_map(|group| &group.resources).any(|it| it.name == IPVS);
         if runs_ipvs && installation.file != Installation::default().file && !config.text.0.contains(&file.to_string())
         {
-            found.push(format!("the resource {IPVS} would not read {file}; add `--use-file` to its `command`"));
+            let text = format!("the resource {IPVS} would not read {file}; add `--use-file` to its `command`");
+            found.push(Blocker::unless_forced(Code::IpvsFile, text));
         }
     } else if let Some(group) = network::local_groups(config).find(|group| has_services(group)) {
-        found.push(format!("keepalived would not supervise or move the resources of {}", group.id));
+        let text = format!("keepalived would not supervise or move the resources of {}", group.id);
+        found.push(Blocker::unless_forced(Code::UnsupervisedResources, text));
     }
-    Ok(found.into_iter().map(Blocker::unless_forced).collect())
+    Ok(found)
 }
 
 fn script_that_stops_keepalived<'a>(config: &'a Config, installation: &Installation) -> Option<&'a String> {
@@ -156,7 +166,9 @@ pub async fn remove_drop_in(installation: &Installation) -> Result<()> {
 
 /// Kills every keepalived that reads the file. Its addresses, routes and virtual servers remain.
 pub async fn kill(installation: &Installation) -> Result<()> {
-    for running in Running::all().into_iter().filter(|running| running.installation.file == installation.file) {
+    for running in
+        spawn_blocking(Running::all).await?.into_iter().filter(|running| running.installation.file == installation.file)
+    {
         // The main process would restart a child, and a child stops in order when the main process exits.
         running.main.signal(Signal::STOP)?;
         let mut processes = running.children();
@@ -235,17 +247,27 @@ pub fn remove_leftovers(config: &Config, installation: &Installation) -> Result<
     Ok(())
 }
 
-/// Starts keepalived as the master of the `served` groups.
-pub async fn start(config: &Config, installation: &Installation, served: &[&Group]) -> Result<()> {
+/// Returns for how long keepalived would tolerate a silent master of these groups.
+pub fn master_down_time(installation: &Installation, groups: &[&Group]) -> Result<Duration> {
+    Ok(installation.read()?.master_down_time(&select(groups)))
+}
+
+fn select(groups: &[&Group]) -> Selection {
+    Selection {
+        groups: groups.iter().map(|group| group.id.to_string()).collect(),
+        vips: groups.iter().flat_map(|group| network::distinctive_vips(group)).collect(),
+    }
+}
+
+/// Starts keepalived as the master of the groups that this node serves, and of those whose master is gone.
+pub async fn start(config: &Config, installation: &Installation, served: &[&Group], orphans: &[&Group]) -> Result<()> {
     let unit = unit_of(installation)?;
     // Baton may have been running it for IPVS.
     kill(installation).await?;
     uncover(&installation.file)?;
     let resolved = installation.read()?;
-    if !served.is_empty() {
-        let groups = served.iter().map(|group| group.id.to_string()).collect();
-        let vips = served.iter().flat_map(|group| network::distinctive_vips(group)).collect();
-        let text = resolved.text_for_takeover(&Served { groups, vips });
+    if !served.is_empty() || !orphans.is_empty() {
+        let text = resolved.text_for_takeover(&select(served), &select(orphans));
         cover(&installation.file, &text)
             .with_context(|| format!("cannot mount over {}", installation.file.display()))?;
     }
@@ -262,9 +284,9 @@ pub async fn start(config: &Config, installation: &Installation, served: &[&Grou
 }
 
 /// Makes keepalived read its real configuration.
-pub fn resume(config: &Config, installation: &Installation) -> Result<()> {
+pub async fn resume(config: &Arc<Config>, installation: &Installation) -> Result<()> {
     uncover(&installation.file)?;
-    let running = find(config, installation).context("keepalived has exited; see its log")?;
+    let running = find(config, installation).await?.context("keepalived has exited; see its log")?;
     Ok(running.main.signal(Signal::HUP)?)
 }
 

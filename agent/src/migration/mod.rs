@@ -5,6 +5,7 @@ mod driver;
 mod keepalived;
 mod network;
 mod observer;
+mod old_daemon;
 mod orders;
 mod pacemaker;
 mod peers;

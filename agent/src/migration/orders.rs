@@ -13,7 +13,7 @@ use baton_config::Config;
 use baton_migration::{
     MigrationStatus, Order, Report, history,
     progress::Side,
-    readiness::{Blocker, Plan, Situation},
+    readiness::{Blocker, Code, Plan, Situation},
 };
 use baton_serving::node::in_time;
 
@@ -69,7 +69,7 @@ impl Migration {
         if order.target == Side::OldDaemon {
             let moving = status.groups.iter().filter(|it| it.moving_to.is_some() || it.draining_on.is_some());
             let describe = |name| format!("{name} is moving, or its connections are draining; wait for that");
-            plan.blockers.extend(moving.map(|group| Blocker::unless_forced(describe(&group.name))));
+            plan.blockers.extend(moving.map(|group| Blocker::unless_forced(Code::GroupMoving, describe(&group.name))));
         } else if reports.len() == config.shared.voters.len() {
             plan.blockers.extend(cluster_blockers(config, status, &plan.progress.attempt.owners));
         }
@@ -117,21 +117,30 @@ impl Migration {
 /// Returns why Baton could not keep the groups on their owners, or could not fail over afterward.
 fn cluster_blockers(config: &Config, status: &StatusReport, owners: &BTreeMap<GroupId, VoterId>) -> Vec<Blocker> {
     if !status.quorum {
-        return vec![Blocker::new("the cluster has no quorum")];
+        return vec![Blocker::new(Code::NoQuorum, "the cluster has no quorum")];
     }
     let mut blockers = Vec::new();
     for member in status.voters.iter().filter(|member| member.same_configuration == Some(false)) {
-        blockers.push(Blocker::new(format!("{} has another configuration; run `baton config apply`", member.name)));
+        blockers.push(Blocker::new(
+            Code::ConfigurationDiffers,
+            format!("{} has another configuration; run `baton config apply`", member.name),
+        ));
     }
     for (name, owner) in owners {
         let Some(group) = status.group(&name.0) else { continue };
         let owner = config.shared.name_of(*owner);
         if status.stopped || status.maintenance || group.stopped || group.maintenance {
-            blockers.push(Blocker::new(format!("{name} is stopped or in maintenance; see `baton explain {name}`")));
+            blockers.push(Blocker::new(
+                Code::GroupStopped,
+                format!("{name} is stopped or in maintenance; see `baton explain {name}`"),
+            ));
         } else if let Some(obstacle) = group.obstacles.get(&*owner).and_then(|obstacles| obstacles.first()) {
-            blockers.push(Blocker::new(format!("{name} could not stay on {owner}, because {obstacle}")));
+            blockers.push(Blocker::new(
+                Code::OwnerIneligible,
+                format!("{name} could not stay on {owner}, because {obstacle}"),
+            ));
         }
     }
-    blockers.extend(status.risks.iter().map(|risk| Blocker::unless_forced(risk.to_string())));
+    blockers.extend(status.risks.iter().map(|risk| Blocker::unless_forced(Code::Risk, risk.to_string())));
     blockers
 }

@@ -9,8 +9,9 @@ use anyhow::{Context as _, Result};
 use serde::{Deserialize, Serialize};
 
 use super::probes::Probe;
+use baton_cluster::ids::Nanos;
 use baton_config::{Config, OldDaemon};
-use baton_host::files::AtomicFile;
+use baton_host::{clock, files::AtomicFile};
 use baton_import::keepalived::installed::Installation;
 use baton_migration::progress::{Progress, Side, Step};
 use baton_serving::configuration::vip_history::VipHistory;
@@ -46,6 +47,9 @@ pub struct Record {
     pub probes: Vec<Probe>,
     /// The number of starts of the agent during the current attempt.
     pub starts: u32,
+    /// When this member learned of the current attempt, on the boot clock.
+    #[serde(default)]
+    pub began_ns: Nanos,
 }
 
 impl Record {
@@ -88,6 +92,7 @@ impl Record {
             sysctls: BTreeMap::new(),
             probes: Vec::new(),
             starts: 0,
+            began_ns: 0,
         }
     }
 
@@ -98,6 +103,7 @@ impl Record {
     pub fn set_progress(&mut self, progress: Progress) {
         if progress.attempt.rank() != self.progress.attempt.rank() {
             self.starts = 0;
+            self.began_ns = clock::now();
         }
         self.has_served |= progress.is_finished() && progress.attempt.target == Side::Baton;
         self.is_in_progress = !progress.is_finished();
@@ -107,6 +113,9 @@ impl Record {
 
     /// Must precede the first write of the VIP history, whose existence would otherwise end the trial.
     pub fn count_start(&mut self, config: &Config) -> Result<()> {
+        if self.progress.is_finished() && config.this.data_dir.join(FILE).exists() {
+            return Ok(());
+        }
         self.starts = self.starts.saturating_add(1);
         self.write(config)
     }

@@ -6,7 +6,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
-use super::{Migration, keepalived, network, observer, pacemaker, probes};
+use super::{Migration, network, observer, probes};
 use crate::{
     lifecycle::{
         preflight::Identity,
@@ -15,7 +15,7 @@ use crate::{
     rollout::is_ready,
 };
 use baton_cluster::{ids::GroupId, service::Service};
-use baton_config::{Config, Group, GroupState, OldDaemon};
+use baton_config::{Config, Group, GroupState};
 use baton_kernel::interfaces::unsuitable_sysctls;
 use baton_migration::progress::{Attempt, Progress, Side, Step};
 use baton_netlink::sysctl;
@@ -28,7 +28,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A failover of the old daemon during a rollback is no reason to undo it.
 const OLD_FAILOVER_TIMEOUT: Duration = Duration::from_secs(8);
-const PACEMAKER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The probes are repeated for this long, so that a late effect is noticed.
 const VERIFY_TIME: Duration = Duration::from_secs(2);
 
@@ -62,17 +61,18 @@ impl Migration {
             Step::Adopt => self.adopt(&config, progress).await,
             Step::StartOnOwners if served.is_empty() => Ok(()),
             Step::StartOnOwners | Step::StartOnStandbys => self.start_old_daemon(&config, &served).await,
-            Step::Settle if self.record().is_old_daemon_paused && self.is_old_daemon_running(&config) => {
-                self.retry(PACEMAKER_TIMEOUT, pacemaker::check_settled).await
-            }
-            Step::Settle => Ok(()),
+            Step::Settle => self.settle_old_daemon().await,
             Step::Resume => self.resume(&config, &served).await,
             Step::Verify => self.verify(progress).await,
         }
     }
 
     /// Repeats an operation until it succeeds, the time is up, or the attempt is undone.
-    async fn retry<F: Future<Output = Result<()>>>(&self, limit: Duration, operation: impl Fn() -> F) -> Result<()> {
+    pub(super) async fn retry<F: Future<Output = Result<()>>>(
+        &self,
+        limit: Duration,
+        operation: impl Fn() -> F,
+    ) -> Result<()> {
         let (deadline, attempt) = (Instant::now() + limit, self.progress().attempt);
         loop {
             let result = operation().await;
@@ -91,13 +91,11 @@ impl Migration {
         }
         if attempt.target == Side::Baton {
             self.agent.executable.validate(&Identity::of(config), CHECK_TIMEOUT).await.map_err(anyhow::Error::msg)?;
-            if self.old_daemon == OldDaemon::Pacemaker && self.is_old_daemon_running(config) {
-                pacemaker::check().await?;
-            }
+            self.check_old_daemon().await?;
             self.retry(TIMEOUT, || self.become_owner(config, attempt)).await?;
         }
         let probes = probes::find_answered(config, attempt, &self.all_reports()).await;
-        let stays_stopped = attempt.target == Side::Baton && !self.is_old_daemon_running(config);
+        let stays_stopped = attempt.target == Side::Baton && !self.is_old_daemon_running().await?;
         self.update(|record| {
             record.probes = probes;
             record.stays_stopped = stays_stopped;
@@ -119,43 +117,11 @@ impl Migration {
         bail!("Baton would not run {first} on this node; see `baton explain {first}`")
     }
 
-    fn is_old_daemon_running(&self, config: &Config) -> bool {
-        match self.old_daemon {
-            OldDaemon::Keepalived => keepalived::find(config, &self.record().keepalived).is_some(),
-            OldDaemon::Pacemaker => pacemaker::find().is_some(),
-        }
-    }
-
     async fn prepare(&self, config: &Config) -> Result<()> {
         let sysctls = unsuitable_sysctls(config).filter_map(|it| Some((it.path(), sysctl::read(&it.path()).ok()?)));
         let sysctls: Vec<_> = sysctls.collect();
         self.update(|record| record.sysctls.extend(sysctls)).await?;
-        if self.old_daemon == OldDaemon::Pacemaker {
-            if self.is_old_daemon_running(config) {
-                self.update(|record| record.is_old_daemon_paused = true).await?;
-                pacemaker::pause().await?;
-            }
-            return self.disable_units(&pacemaker::UNITS).await;
-        }
-        if let Some(running) = keepalived::find(config, &self.record().keepalived) {
-            self.update(|record| record.keepalived = running.installation.clone()).await?;
-            keepalived::add_drop_in(&running.installation).await?;
-        }
-        self.disable_units(self.record().keepalived.unit.as_deref().as_slice()).await
-    }
-
-    async fn stop_old_daemon(&self, config: &Config) -> Result<()> {
-        if !self.record().is_old_daemon_stopped {
-            self.update(|record| record.is_old_daemon_stopped = true).await?;
-        }
-        match self.old_daemon {
-            OldDaemon::Keepalived => keepalived::stop(config, &self.record().keepalived).await,
-            // An interrupted step may have stopped Pacemaker, but not Corosync.
-            OldDaemon::Pacemaker if self.record().is_old_daemon_paused || self.is_old_daemon_running(config) => {
-                pacemaker::stop().await
-            }
-            OldDaemon::Pacemaker => Ok(()),
-        }
+        self.pause_old_daemon().await
     }
 
     /// Records what the notify scripts have heard last, and checks that the old daemon has not failed over.
@@ -223,15 +189,7 @@ impl Migration {
             );
             sleep(POLL_INTERVAL).await;
         }
-        if self.old_daemon == OldDaemon::Keepalived {
-            ensure!(
-                !(progress.may_undo && self.is_old_daemon_running(config)),
-                "something has started keepalived again"
-            );
-            keepalived::remove_leftovers(config, &self.record().keepalived)?;
-            keepalived::remove_drop_in(&self.record().keepalived).await?;
-        }
-        Ok(())
+        self.clean_up_after_old_daemon(config, progress.may_undo).await
     }
 
     async fn unserved_group(&self, attempt: &Attempt) -> Result<Option<Unserved>> {
@@ -275,7 +233,7 @@ impl Migration {
         let record = self.record();
         // After a reboot, a daemon that was only disabled is not running either.
         let was_touched = record.is_old_daemon_stopped || !record.disabled_units.is_empty();
-        if !was_touched || record.stays_stopped || self.is_old_daemon_running(config) {
+        if !was_touched || record.stays_stopped || self.is_old_daemon_running().await? {
             // Someone else may have started it while the VIPs still had Baton's form.
             if was_touched && network::has_own_addresses(served)? {
                 network::add_local_routes(served)?;
@@ -284,17 +242,12 @@ impl Migration {
             return network::remove_local_routes(config);
         }
         network::add_local_routes(served)?;
-        let mut started = match self.old_daemon {
-            OldDaemon::Keepalived => keepalived::start(config, &record.keepalived, served).await,
-            OldDaemon::Pacemaker => pacemaker::start(config, served).await,
-        };
+        let mut started = self.launch_old_daemon(config, served).await;
         if started.is_ok() {
-            started = self.retry(SHORT_TIMEOUT, || async { self.check_taken_over(config, served) }).await;
+            started = self.retry(SHORT_TIMEOUT, || self.check_taken_over(config, served)).await;
         }
         if started.is_err() {
-            if self.old_daemon == OldDaemon::Keepalived {
-                keepalived::stop(config, &record.keepalived).await?;
-            }
+            self.abort_launch(config).await?;
             for group in served {
                 network::add_addresses(config, group).await?;
             }
@@ -303,8 +256,8 @@ impl Migration {
         started
     }
 
-    fn check_taken_over(&self, config: &Config, served: &[&Group]) -> Result<()> {
-        ensure!(self.is_old_daemon_running(config), "it has exited; see its log");
+    async fn check_taken_over(&self, config: &Config, served: &[&Group]) -> Result<()> {
+        ensure!(self.is_old_daemon_running().await?, "it has exited; see its log");
         let held = network::held_groups(config)?;
         // A forced rollback may omit groups that the old daemon does not have.
         let expects_vips = served.iter().any(|group| !group.vips.is_empty());
@@ -316,20 +269,10 @@ impl Migration {
     async fn resume(&self, config: &Config, served: &[&Group]) -> Result<()> {
         // The machine may have been rebooted since the daemon was started.
         self.start_old_daemon(config, served).await?;
-        let record = self.record();
-        if record.is_old_daemon_stopped {
+        if self.record().is_old_daemon_stopped {
             network::remove_duplicates(config).await?;
         }
-        if record.is_old_daemon_paused {
-            pacemaker::resume().await?;
-        }
-        if self.old_daemon == OldDaemon::Keepalived {
-            if record.is_old_daemon_stopped && !record.stays_stopped {
-                keepalived::resume(config, &record.keepalived)?;
-            }
-            keepalived::remove_drop_in(&record.keepalived).await?;
-        }
-        self.enable_units().await?;
+        self.resume_old_daemon().await?;
         self.update(|record| {
             record.is_old_daemon_stopped = false;
             record.is_old_daemon_paused = false;
@@ -367,7 +310,7 @@ impl Migration {
             bail!("{probe} was answered before, but is not now");
         }
         if attempt.target == Side::OldDaemon {
-            ensure!(self.is_old_daemon_running(&self.config()), "{} has exited; see its log", self.old_daemon);
+            ensure!(self.is_old_daemon_running().await?, "{} has exited; see its log", self.old_daemon);
         } else if let Some(unserved) = self.unserved_group(attempt).await? {
             bail!(unserved.cause);
         }

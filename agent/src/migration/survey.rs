@@ -5,10 +5,12 @@ use std::{sync::Arc, time::Duration};
 use anyhow::Result;
 use tokio::time::sleep;
 
-use super::{Migration, keepalived, network, pacemaker};
-use baton_config::OldDaemon;
+use super::{Migration, network};
 use baton_host::tasks::spawn_blocking;
-use baton_migration::{Survey, readiness::Blocker};
+use baton_migration::{
+    Survey,
+    readiness::{Blocker, Code},
+};
 use baton_resources::requirements;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -25,7 +27,10 @@ impl Migration {
         if !self.is_node() {
             return;
         }
-        let failed = |error| Survey { blockers: vec![Blocker::new(format!("{error:#}"))], ..Survey::default() };
+        let failed = |error| Survey {
+            blockers: vec![Blocker::new(Code::CannotInspect, format!("{error:#}"))],
+            ..Survey::default()
+        };
         let survey = self.try_survey().await.unwrap_or_else(failed);
         self.known().survey = survey;
     }
@@ -33,10 +38,7 @@ impl Migration {
     async fn try_survey(&self) -> Result<Survey> {
         let config = self.config();
         self.known().held = network::held_groups(&config)?;
-        let mut survey = match self.old_daemon {
-            OldDaemon::Keepalived => keepalived::survey(&config, &self.record().keepalived).await?,
-            OldDaemon::Pacemaker => pacemaker::survey(&config).await?,
-        };
+        let mut survey = self.survey_old_daemon(&config).await?;
         // Without the list, only the usual ports are probed.
         survey.listeners = baton_probe::listeners(&config).unwrap_or_default();
         // This may run resource agents, so a good result is kept. The first step of a cutover checks again.
@@ -46,7 +48,7 @@ impl Migration {
             if missing.is_empty() {
                 self.known().checked_digest = Some(config.digest);
             }
-            survey.blockers.extend(missing.into_iter().map(Blocker::new));
+            survey.blockers.extend(missing.into_iter().map(|text| Blocker::new(Code::RequirementMissing, text)));
         }
         Ok(survey)
     }

@@ -1,13 +1,12 @@
 //! The systemd units of the old daemon.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, fs, io, path::PathBuf, time::Duration};
 
 use anyhow::{Context as _, Result, bail};
 use tokio::time::Instant;
 
-use super::{Migration, pacemaker};
+use super::Migration;
 use crate::lifecycle::blocked_threads::write_in_time;
-use baton_config::OldDaemon;
 use baton_host::{
     files::{AtomicFile, parent_dir},
     process::own_service,
@@ -66,11 +65,7 @@ impl Migration {
     pub(super) async fn update_barrier(&self) -> Result<()> {
         let record = self.record();
         let is_wanted = record.progress.is_finished() && record.progress.attempt.target == Side::Baton;
-        let unit = match self.old_daemon {
-            OldDaemon::Keepalived => record.keepalived.unit,
-            OldDaemon::Pacemaker => record.disabled_units.into_iter().find(|unit| unit.starts_with("pacemaker")),
-        };
-        let Some(unit) = unit.filter(|_| is_wanted != record.has_barrier) else { return Ok(()) };
+        let Some(unit) = self.replaced_unit().filter(|_| is_wanted != record.has_barrier) else { return Ok(()) };
         // After an earlier version's cutover, the unit may have been given other work.
         if is_wanted && bus().state(&unit).await?.active == "active" {
             return Ok(());
@@ -105,21 +100,12 @@ impl Migration {
         Ok(())
     }
 
-    pub(super) async fn enable_units(&self) -> Result<()> {
-        let record = self.record();
-        let mut units = record.disabled_units;
-        // An operator may have disabled the old daemon, but after a rollback nothing else would serve.
-        if record.progress.attempt.failure.is_none() {
-            match self.old_daemon {
-                OldDaemon::Keepalived => units.extend(record.keepalived.unit),
-                OldDaemon::Pacemaker => units.extend(pacemaker::UNITS.map(str::to_owned)),
-            }
-        }
+    pub(super) async fn enable_units(&self, units: &BTreeSet<String>) -> Result<()> {
         if units.is_empty() {
             return Ok(());
         }
         let bus = bus();
-        for unit in &units {
+        for unit in units {
             bus.enable(unit).await.with_context(|| format!("cannot enable {unit}"))?;
         }
         bus.reload_unit_files().await?;

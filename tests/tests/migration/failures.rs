@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::{
     client::Client,
-    site::{NODES, NOTIFY, Site, TIMEOUT, VIP},
+    site::{NODES, NOTIFY, Site, TIMEOUT, VIP, instance},
     trial::block,
 };
 
@@ -136,8 +136,28 @@ fn the_standby_serves_if_the_master_loses_power_in_the_middle() -> Result<()> {
         site.await_output("lb2", "baton status --json", "cutover_undone")?;
         // A dead member must not get the 20 s of one that hangs.
         ensure!(outage < Duration::from_secs(18), "{}", site.journals());
+        // keepalived has held no election, and has run the script once.
+        site.run("lb2", "cat /run/states; test $(cat /run/states) = MASTER")?;
     }
     Ok(())
+}
+
+#[test]
+fn the_standby_does_not_serve_if_the_master_is_only_away_for_a_moment() -> Result<()> {
+    let site = Site::pair("away")?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", &format!("{NOTIFY}\nadvert_int 4")))?;
+    site.start_trial()?;
+    begin_cutover(&site, "lb1", 3)?;
+    let lab = &site.scene.lab;
+    lab.network_faults().replace(|faults| faults.cut_off("lb1", &lab.networks()))?;
+    baton_lab::wait::until(
+        TIMEOUT,
+        "lb2 to give lb1 up",
+        || Ok(progress(&site, "lb2")?["attempt"]["lost_owner"] == 1),
+    )?;
+    lab.network_faults().replace(|_| Ok(()))?;
+    await_keepalived(&site)?;
+    site.check_notifications()
 }
 
 #[test]

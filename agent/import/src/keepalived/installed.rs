@@ -28,7 +28,7 @@ pub struct Installation {
 /// The settings of the distributions' packages.
 impl Default for Installation {
     fn default() -> Self {
-        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let host = baton_host::name();
         let config_id = host.split('.').next().unwrap_or_default().to_owned();
         Self { file: DEFAULT_FILE.into(), config_id, unit: Some("keepalived.service".to_owned()) }
     }

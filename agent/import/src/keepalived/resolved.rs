@@ -1,6 +1,6 @@
 //! One machine's keepalived.conf after its includes, macros and conditions have been resolved.
 
-use std::{collections::BTreeSet, net::IpAddr, path::Path};
+use std::{collections::BTreeSet, net::IpAddr, path::Path, time::Duration};
 
 use super::{
     blocks::Statement,
@@ -13,17 +13,17 @@ use crate::{
     source::{self, ImportError},
 };
 
-/// The keywords that would delay a master, or announce it as new.
-const ELECTION_KEYWORDS: [&str; 5] = ["state", "priority", "nopreempt", "preempt_delay", "smtp_alert"];
+/// The keywords that would delay a master.
+const ELECTION_KEYWORDS: [&str; 4] = ["state", "priority", "nopreempt", "preempt_delay"];
 
 pub struct Resolved {
     statements: Vec<Statement>,
     settings: Settings,
 }
 
-/// What a machine serves at the moment when keepalived starts.
+/// Some of Baton's groups, by which the instances of keepalived are found.
 #[derive(Debug, Default)]
-pub struct Served {
+pub struct Selection {
     pub groups: BTreeSet<String>,
     pub vips: BTreeSet<IpAddr>,
 }
@@ -57,23 +57,36 @@ impl Resolved {
         render(&self.statements)
     }
 
-    /// Returns a configuration with which keepalived takes over what the machine serves, immediately and
-    /// without running a notify script. A reload of the real file then changes no state.
-    pub fn text_for_takeover(&self, served: &Served) -> String {
-        let masters = self.masters(served);
+    /// Returns the longest time for which a backup of these instances tolerates a silent master.
+    pub fn master_down_time(&self, selection: &Selection) -> Duration {
+        let blocks = self.blocks_of(selection);
+        let instances = self.settings.instances.iter().filter(|it| blocks.contains(&("vrrp_instance", &it.name)));
+        let longest_ms = instances.map(|it| it.tolerance.silence_ms(&self.settings.tolerance)).max();
+        Duration::from_millis(longest_ms.unwrap_or(0))
+    }
+
+    /// Returns a configuration with which keepalived becomes the master of some instances without an election. No
+    /// script runs for those that the machine already serves. A reload of the real file then changes no state.
+    pub fn text_for_takeover(&self, served: &Selection, orphaned: &Selection) -> String {
+        let served = self.blocks_of(served);
+        let orphaned = self.blocks_of(orphaned);
         // A check that a reload adds counts as passed until it has run, unless it has `init_fail`.
         let keeps_checks = self.statements.iter().flat_map(Statement::children).any(|it| it.keyword() == "init_fail");
         let mut statements = self.statements.clone();
         for block in &mut statements {
-            let is_master = masters.contains(&(block.keyword(), block.word(1)));
+            let is_served = served.contains(&(block.keyword(), block.word(1)));
+            let is_master = is_served || orphaned.contains(&(block.keyword(), block.word(1)));
             let is_instance = block.keyword() == "vrrp_instance";
             let Some(body) = &mut block.body else { continue };
             body.retain(|line| line.keyword() != "vrrp_startup_delay");
             if !is_master {
                 continue;
             }
-            body.retain(|line| !ELECTION_KEYWORDS.contains(&line.keyword()) && !line.keyword().starts_with("notify"));
-            body.retain(|line| keeps_checks || line.keyword() != "track_script");
+            body.retain(|line| !ELECTION_KEYWORDS.contains(&line.keyword()));
+            if is_served {
+                body.retain(|line| line.keyword() != "smtp_alert" && !line.keyword().starts_with("notify"));
+                body.retain(|line| keeps_checks || line.keyword() != "track_script");
+            }
             if is_instance {
                 // The owner of an address becomes the master without an election (RFC 5798, section 6.4.1).
                 body.splice(0..0, [Statement::of(&["state", "MASTER"]), Statement::of(&["priority", "255"])]);
@@ -82,28 +95,28 @@ impl Resolved {
         render(&statements)
     }
 
-    /// Returns the keyword and the name of each block that is served here.
-    fn masters(&self, served: &Served) -> BTreeSet<(&str, &str)> {
-        let is_group = |name: &str| served.groups.contains(&names::sanitize(name));
-        let mut masters = BTreeSet::new();
+    /// Returns the keyword and the name of each block that belongs to the groups.
+    fn blocks_of(&self, selection: &Selection) -> BTreeSet<(&str, &str)> {
+        let is_group = |name: &str| selection.groups.contains(&names::sanitize(name));
+        let mut blocks = BTreeSet::new();
         for instance in &self.settings.instances {
-            let is_served = if instance.addresses.is_empty() {
+            let is_selected = if instance.addresses.is_empty() {
                 is_group(&instance.name)
             } else {
-                vips_of(instance).any(|vip| served.vips.contains(&vip))
+                vips_of(instance).any(|vip| selection.vips.contains(&vip))
             };
-            if is_served {
-                masters.insert(("vrrp_instance", instance.name.as_str()));
+            if is_selected {
+                blocks.insert(("vrrp_instance", instance.name.as_str()));
             }
         }
         for group in &self.settings.sync_groups {
             let members = group.members.iter().map(|member| ("vrrp_instance", member.as_str()));
-            if is_group(&group.name) || members.clone().any(|member| masters.contains(&member)) {
-                masters.extend(members);
-                masters.insert(("vrrp_sync_group", &group.name));
+            if is_group(&group.name) || members.clone().any(|member| blocks.contains(&member)) {
+                blocks.extend(members);
+                blocks.insert(("vrrp_sync_group", &group.name));
             }
         }
-        masters
+        blocks
     }
 }
 
@@ -155,8 +168,13 @@ mod tests {
         let resolved = Resolved::read(&file, "lb1").unwrap();
         assert_eq!(resolved.text(), format!("\n{main}{}", instance("C", 3)));
 
-        let text = resolved.text_for_takeover(&Served { vips: [[192, 0, 2, 1].into()].into(), ..Served::default() });
+        let select = |host| Selection { vips: [[192, 0, 2, host].into()].into(), ..Selection::default() };
+        let text = resolved.text_for_takeover(&select(1), &Selection::default());
         assert_eq!((text.matches("priority 255").count(), text.matches("notify").count()), (2, 1), "{text}");
         assert!(text.ends_with(&instance("C", 3)), "{text}");
+
+        let text = resolved.text_for_takeover(&select(1), &select(3));
+        assert_eq!((text.matches("priority 255").count(), text.matches("notify").count()), (3, 1), "{text}");
+        assert_eq!(resolved.master_down_time(&select(3)), Duration::from_secs(3));
     }
 }

@@ -26,6 +26,12 @@ pub(super) struct Tolerance {
 }
 
 impl Tolerance {
+    /// Returns for how long a backup with these timers tolerates a silent master, without the skew.
+    pub fn silence_ms(&self, global: &Self) -> u64 {
+        let missed = self.missed_adverts.or(global.missed_adverts).unwrap_or(DEFAULT_MISSED_ADVERTS);
+        self.interval_ms.unwrap_or(DEFAULT_INTERVAL_MS).saturating_mul(missed)
+    }
+
     /// Reads `advert_int`, or the number of advertisements that may be missed.
     pub fn read(&mut self, line: &Statement, report: &mut Report) {
         line.report_converted(CONVERTED, report);
@@ -72,9 +78,7 @@ pub(super) fn set_grace(
     for (node, instance) in routers.iter().flat_map(Router::instances) {
         let Some(settings) = &nodes[node].settings else { continue };
         let (own, global) = (&instance.tolerance, &settings.tolerance);
-        let missed = own.missed_adverts.or(global.missed_adverts).unwrap_or(DEFAULT_MISSED_ADVERTS);
-        let silence_ms = own.interval_ms.unwrap_or(DEFAULT_INTERVAL_MS).saturating_mul(missed);
-        longest_ms = longest_ms.max(silence_ms).max(global.link_delay_ms);
+        longest_ms = longest_ms.max(own.silence_ms(global)).max(global.link_delay_ms);
         origins.extend(own.origins.iter().chain(&global.origins));
     }
     let failover = format!("new clients fail over after {}", failover_time(options));
