@@ -3,6 +3,7 @@
 //! The kernel maps and the lease protocol count in plain [`Nanos`]. Convert at that boundary.
 
 use std::{
+    marker::PhantomData,
     ops::{Add, AddAssign},
     time::Duration,
 };
@@ -11,17 +12,33 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::Nanos;
 
-/// A point in time on this machine's `CLOCK_BOOTTIME`. It means nothing on another machine, so it
+/// A point in time on `CLOCK_BOOTTIME`.
+pub type Instant = Reading<BootClock>;
+/// A point in time on `CLOCK_MONOTONIC_RAW`, which NTP does not adjust.
+///
+/// ```compile_fail
+/// use baton_types::time::{HardwareInstant, Instant};
+/// let _ = HardwareInstant::BOOT.since(Instant::BOOT);
+/// ```
+pub type HardwareInstant = Reading<HardwareClock>;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BootClock;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct HardwareClock;
+
+/// A point in time on one of this machine's clocks. It means nothing on another machine, so it
 /// cannot be serialized. Send an age instead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Instant(Nanos);
+pub struct Reading<Clock>(Nanos, PhantomData<Clock>);
 
-impl Instant {
+impl<Clock> Reading<Clock> {
     /// The time at which this machine booted.
-    pub const BOOT: Self = Self(0);
+    pub const BOOT: Self = Self::from_nanos(0);
 
     pub const fn from_nanos(since_boot: Nanos) -> Self {
-        Self(since_boot)
+        Self(since_boot, PhantomData)
     }
 
     pub const fn as_nanos(self) -> Nanos {
@@ -36,20 +53,20 @@ impl Instant {
     /// Returns the instant that is `duration` earlier, but not before the boot.
     #[must_use]
     pub fn saturating_sub(self, duration: Duration) -> Self {
-        Self(self.0.saturating_sub(nanos(duration)))
+        Self::from_nanos(self.0.saturating_sub(nanos(duration)))
     }
 }
 
 /// The sum saturates, so that [`Duration::MAX`] gives a deadline that is never reached.
-impl Add<Duration> for Instant {
+impl<Clock> Add<Duration> for Reading<Clock> {
     type Output = Self;
 
     fn add(self, duration: Duration) -> Self {
-        Self(self.0.saturating_add(nanos(duration)))
+        Self::from_nanos(self.0.saturating_add(nanos(duration)))
     }
 }
 
-impl AddAssign<Duration> for Instant {
+impl<Clock: Copy> AddAssign<Duration> for Reading<Clock> {
     fn add_assign(&mut self, duration: Duration) {
         *self = *self + duration;
     }

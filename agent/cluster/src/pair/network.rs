@@ -11,7 +11,7 @@
 //! | [`watch`] | Has the partner's lease certainly ended? |
 //! | [`targets`], [`beacons`] | What does this node send on the client networks, and when? |
 //!
-//! Every [`Instant`] in these modules is on the hardware clock, which NTP does not adjust.
+//! These modules use the hardware clock, which NTP does not adjust.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub use self::{
     caretaker::Caretaker,
     messages::{Beacon, BootRecord, NetworkCommand, NetworkEvent, PartnerRecord, Records, Responder},
 };
-use crate::{ids::Nanos, time::Instant};
+use crate::{ids::Nanos, time::HardwareInstant};
 pub(super) use baton_protocol::pair::{Assurance, Terms};
 pub use baton_protocol::pair::{
     Declaration, LeaseLimit, Merit, Stance, acknowledgment_due, takeover_ns, takeover_time,
@@ -55,7 +55,7 @@ pub(super) struct Decision {
     pub has_outlasted_rival: bool,
     /// Whether this node serves, and has just met a partner that has also run alone.
     pub has_met_rival: bool,
-    pub wake_at: Option<Instant>,
+    pub wake_at: Option<HardwareInstant>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -135,7 +135,7 @@ impl NetworkTieBreaker {
     }
 
     /// Returns when the newest request was sent that a target has answered since the last step.
-    fn take_events(&mut self, at: &Situation) -> Option<Instant> {
+    fn take_events(&mut self, at: &Situation) -> Option<HardwareInstant> {
         let mut answer = None;
         for event in std::mem::take(&mut self.events) {
             match event {
@@ -217,7 +217,7 @@ impl NetworkTieBreaker {
         has_outlasted_rival
     }
 
-    fn on_answer(&mut self, at: &Situation, sent: Instant, is_clear: bool) {
+    fn on_answer(&mut self, at: &Situation, sent: HardwareInstant, is_clear: bool) {
         if !self.precedence.must_stop_serving() {
             self.lease.on_answer(at, sent);
         }
@@ -270,7 +270,7 @@ impl NetworkTieBreaker {
         Some(NetworkCommand::Store(self.records))
     }
 
-    fn wake_at(&self, at: &Situation) -> Option<Instant> {
+    fn wake_at(&self, at: &Situation) -> Option<HardwareInstant> {
         let deadlines = [
             at.misses_acknowledgments().then(|| at.beacons_due()),
             self.lease.due(at),

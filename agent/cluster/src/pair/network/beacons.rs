@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{Beacon, Merit, NetworkCommand, Situation, Stance, Terms};
-use crate::{backoff::Backoff, time::Instant};
+use crate::{backoff::Backoff, time::HardwareInstant};
 
 /// The longest time between the beacons of a node that misses its partner.
 pub(super) const INTERVAL: Duration = Duration::from_millis(500);
@@ -18,19 +18,19 @@ const REPLY_PAUSE: Duration = Duration::from_millis(70);
 pub(super) struct Beacons {
     /// The stance in the last beacon, or `None` while the pair is well.
     announced: Option<Stance>,
-    due: Instant,
+    due: HardwareInstant,
     /// The time from the next beacon to the one after it.
     gap: Duration,
     /// When the repetitions last began.
-    repeated_at: Instant,
+    repeated_at: HardwareInstant,
     request: Option<Beacon>,
-    replied_at: Instant,
-    test_due: Instant,
+    replied_at: HardwareInstant,
+    test_due: HardwareInstant,
     unanswered_tests: u32,
 }
 
 impl Beacons {
-    pub fn on_beacon(&mut self, now: Instant, beacon: Beacon, covers_all_networks: bool) {
+    pub fn on_beacon(&mut self, now: HardwareInstant, beacon: Beacon, covers_all_networks: bool) {
         if covers_all_networks {
             self.unanswered_tests = 0;
             self.test_due = now + TEST_INTERVAL.longest;
@@ -85,7 +85,7 @@ impl Beacons {
         Some(Beacon { stance: Some(stance), is_reply: false, merit })
     }
 
-    fn test_path(&mut self, now: Instant) -> Option<Beacon> {
+    fn test_path(&mut self, now: HardwareInstant) -> Option<Beacon> {
         self.announced = None;
         if now < self.test_due {
             return None;
@@ -99,7 +99,7 @@ impl Beacons {
         self.unanswered_tests > UNANSWERED_TESTS_MAX
     }
 
-    pub const fn due(&self) -> Instant {
+    pub const fn due(&self) -> HardwareInstant {
         if self.announced.is_some() { self.due } else { self.test_due }
     }
 }

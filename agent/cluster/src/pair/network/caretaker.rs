@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     ids::{Nanos, VoterId},
-    time::{Instant, nanos},
+    time::{HardwareInstant, nanos},
     view::PeerView,
 };
 
@@ -32,7 +32,12 @@ impl Caretaker {
     }
 
     /// Must be called at every heartbeat interval. `now` is on the hardware clock.
-    pub fn step(&mut self, now: Instant, boot_time: Nanos, peer: &PeerView) -> (LeaseLimit, Vec<NetworkCommand>) {
+    pub fn step(
+        &mut self,
+        now: HardwareInstant,
+        boot_time: Nanos,
+        peer: &PeerView,
+    ) -> (LeaseLimit, Vec<NetworkCommand>) {
         let is_heard = peer.last_seen != 0 && boot_time < peer.last_seen + nanos(hold(self.lease));
         let stance = self.inherited.declaration.stance;
         let at = Situation {

@@ -10,7 +10,7 @@
 use super::{Declaration, EXTENSION, LeaseLimit, Merit, Partner, Situation, Stance, Terms, notice, objection_time};
 use crate::{
     ids::Nanos,
-    time::{Instant, nanos},
+    time::{HardwareInstant, nanos},
 };
 
 /// An acknowledgment for a heartbeat that was sent after this time ends the present loss.
@@ -22,11 +22,11 @@ fn loss_began(at: &Situation) -> Nanos {
 pub(super) struct OwnLease {
     /// See [`LeaseLimit::extended_since`].
     extended_since: Nanos,
-    extended_until: Instant,
+    extended_until: HardwareInstant,
     /// Like `extended_since`, for the last beacon. An extension needs one, or a short stall could hide it.
     objected_since: Option<Nanos>,
     /// The extension ends at this instant, unless the node has taken another step and so could object.
-    responsive_until: Option<Instant>,
+    responsive_until: Option<HardwareInstant>,
     /// The terms in the heartbeats, and a time from which every heartbeat has had them.
     offered: Terms,
     offered_since: Option<Nanos>,
@@ -64,7 +64,7 @@ impl OwnLease {
 
     /// After a lapse, an answer extends nothing, because the partner may have taken over. Nor does one whose request
     /// has preceded the loss, in which this node may have been cut off.
-    pub fn on_answer(&mut self, at: &Situation, sent: Instant) {
+    pub fn on_answer(&mut self, at: &Situation, sent: HardwareInstant) {
         let follows_loss = at.acknowledged == 0 || sent >= at.instant_of(at.acknowledged) + notice(at.lease);
         if self.is_held(at) && follows_loss {
             self.resume(at, sent);
@@ -72,11 +72,11 @@ impl OwnLease {
     }
 
     /// Ends a lapse. The partner must have had its time to object.
-    pub fn resume(&mut self, at: &Situation, sent: Instant) {
+    pub fn resume(&mut self, at: &Situation, sent: HardwareInstant) {
         self.extend_until(at, sent + EXTENSION.max(objection_time(at.lease)));
     }
 
-    fn extend_until(&mut self, at: &Situation, until: Instant) {
+    fn extend_until(&mut self, at: &Situation, until: HardwareInstant) {
         if at.misses_acknowledgments() {
             self.extended_since = loss_began(at);
             self.extended_until = self.extended_until.max(until);
@@ -84,7 +84,7 @@ impl OwnLease {
     }
 
     pub const fn give_up_extension(&mut self) {
-        self.extended_until = Instant::BOOT;
+        self.extended_until = HardwareInstant::BOOT;
     }
 
     /// Stricter terms apply at once, and others when the partner has acknowledged them.
@@ -120,7 +120,7 @@ impl OwnLease {
     fn limit_with(&self, at: &Situation, declaration: Declaration) -> LeaseLimit {
         let terms = if at.is_alone && at.misses_acknowledgments() { Terms::default() } else { self.agreed };
         let until = self.responsive_until.map_or(self.extended_until, |until| until.min(self.extended_until));
-        let until = if self.lacks_objection(at) { Instant::BOOT } else { until };
+        let until = if self.lacks_objection(at) { HardwareInstant::BOOT } else { until };
         LeaseLimit {
             partner: at.other,
             allowance: nanos(terms.allowance(at.lease)),
@@ -151,7 +151,7 @@ impl OwnLease {
     }
 
     /// Returns when the next step must keep the extension in force.
-    pub fn due(&self, at: &Situation) -> Option<Instant> {
+    pub fn due(&self, at: &Situation) -> Option<HardwareInstant> {
         (self.is_extended(at) && self.responsive_until.is_some()).then(|| at.now + objection_time(at.lease) / 6)
     }
 }

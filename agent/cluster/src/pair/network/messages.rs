@@ -5,13 +5,13 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::{Merit, Stance};
-use crate::{reachability::host::MacAddress, time::Instant};
+use crate::{reachability::host::MacAddress, time::HardwareInstant};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NetworkCommand {
     /// Pings the targets, and with `by_arp` also asks them by ARP or neighbor discovery.
     AskTargets {
-        at: Instant,
+        at: HardwareInstant,
         by_arp: bool,
     },
     /// Asks who has the VIPs that this node does not serve: those of every group, or only a few.
@@ -26,7 +26,7 @@ pub enum NetworkCommand {
 pub enum NetworkEvent {
     /// `sent` is the time of a [`NetworkCommand::AskTargets`] that was executed before the answer arrived.
     TargetAnswered {
-        sent: Instant,
+        sent: HardwareInstant,
         by_ping: bool,
     },
     /// A [`NetworkCommand::AskVips`] has been executed. The ARP budget may have prevented that.

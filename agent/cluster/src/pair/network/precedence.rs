@@ -5,7 +5,7 @@ use std::{cmp::Reverse, mem, time::Duration};
 use baton_protocol::pair::Clients;
 
 use super::{Beacon, LogAccess, Merit, Situation, Stance, beacons};
-use crate::{ids::Nanos, time::Instant};
+use crate::{ids::Nanos, time::HardwareInstant};
 
 /// For how long the stance in a beacon counts.
 const BEACON_LIFETIME: Duration = beacons::INTERVAL.saturating_add(Duration::from_millis(150));
@@ -19,7 +19,7 @@ const CLIENTS_LEAVE_AFTER: Duration = Duration::from_secs(3);
 struct Claim {
     stance: Stance,
     merit: Option<Merit>,
-    heard: Instant,
+    heard: HardwareInstant,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(super) struct Precedence {
     /// Whether a beacon since the last step has claimed to be alone. Another one may have replaced it.
     has_heard_rival: bool,
     /// Since when both nodes have claimed to be alone.
-    contested_since: Option<Instant>,
+    contested_since: Option<HardwareInstant>,
     outcome: Outcome,
 }
 

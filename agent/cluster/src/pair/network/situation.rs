@@ -5,13 +5,13 @@ use std::time::Duration;
 use super::{Assurance, Declaration, acknowledgment_due};
 use crate::{
     ids::{Nanos, VoterId},
-    time::{Instant, nanos},
+    time::{HardwareInstant, nanos},
 };
 
 /// Plain nanoseconds are on `CLOCK_BOOTTIME`, as in the kernel maps.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::pair) struct Situation {
-    pub now: Instant,
+    pub now: HardwareInstant,
     pub boot_time: Nanos,
     /// See [`crate::view::View::clock_gain`].
     pub clock_gain: Duration,
@@ -93,9 +93,9 @@ impl Situation {
     }
 
     /// Returns when beacons begin. That is later than the first request, so that lost heartbeats cause few.
-    pub fn beacons_due(&self) -> Instant {
+    pub fn beacons_due(&self) -> HardwareInstant {
         if self.acknowledged == 0 {
-            return Instant::BOOT;
+            return HardwareInstant::BOOT;
         }
         self.instant_of(self.acknowledged) + super::notice(self.lease) * 8 / 5
     }
@@ -109,11 +109,11 @@ impl Situation {
         self.misses_acknowledgments() || !self.partner.is_present()
     }
 
-    pub fn instant_of(&self, boot_time: Nanos) -> Instant {
-        Instant::from_nanos(self.now.as_nanos().saturating_add(boot_time).saturating_sub(self.boot_time))
+    pub fn instant_of(&self, boot_time: Nanos) -> HardwareInstant {
+        HardwareInstant::from_nanos(self.now.as_nanos().saturating_add(boot_time).saturating_sub(self.boot_time))
     }
 
-    pub fn boot_time_of(&self, instant: Instant) -> Nanos {
+    pub fn boot_time_of(&self, instant: HardwareInstant) -> Nanos {
         self.boot_time.saturating_add(instant.as_nanos()).saturating_sub(self.now.as_nanos())
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{ANSWER_GAP_MAX, NetworkCommand, OBJECTION_TIME, Situation, Terms};
-use crate::time::Instant;
+use crate::time::HardwareInstant;
 
 const FREQUENT_INTERVAL: Duration = Duration::from_millis(50);
 const RELAXED_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,17 +39,17 @@ enum Measurement {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Targets {
-    asked_at: Instant,
+    asked_at: HardwareInstant,
     /// When the oldest request was sent that has had no answer.
-    unanswered_since: Option<Instant>,
+    unanswered_since: Option<HardwareInstant>,
     /// When the newest request was sent that was answered in any way, and by an echo reply.
-    answered: Option<Instant>,
-    pinged: Instant,
+    answered: Option<HardwareInstant>,
+    pinged: HardwareInstant,
     /// The latest sample of the round-trip time, and when its reply arrived.
     last_round_trip: Duration,
-    sampled_at: Instant,
+    sampled_at: HardwareInstant,
     measurement: Measurement,
-    next_measurement: Instant,
+    next_measurement: HardwareInstant,
     /// A result that was much slower than usual, until the next one confirms it.
     outlier: Option<Duration>,
     response_time: Duration,
@@ -75,7 +75,7 @@ impl Targets {
         Some(NetworkCommand::AskTargets { at: at.now, by_arp })
     }
 
-    pub fn due(&self, at: &Situation, urgency: Urgency) -> Instant {
+    pub fn due(&self, at: &Situation, urgency: Urgency) -> HardwareInstant {
         let is_long_gone = self.unanswered_since.is_some_and(|since| at.now > since + MONITOR_INTERVAL);
         let interval = match urgency {
             Urgency::Immediate => FREQUENT_INTERVAL.min(Terms::default().probe_time(at.lease) / 3),
@@ -89,7 +89,7 @@ impl Targets {
     }
 
     /// Returns whether this answer follows a request that had none.
-    pub fn on_answer(&mut self, now: Instant, sent: Instant, by_ping: bool) -> bool {
+    pub fn on_answer(&mut self, now: HardwareInstant, sent: HardwareInstant, by_ping: bool) -> bool {
         self.assume_answer(sent);
         if by_ping {
             self.pinged = self.pinged.max(sent);
@@ -114,7 +114,7 @@ impl Targets {
     }
 
     /// A node that boots alone makes no measurement, so it learns of a slow target from two slow pings in a row.
-    fn sample_round_trip(&mut self, now: Instant, sent: Instant) {
+    fn sample_round_trip(&mut self, now: HardwareInstant, sent: HardwareInstant) {
         // Pings that overlap can share one delay, such as the resolution of the target's address after a link flap.
         if sent < self.sampled_at {
             return;
@@ -129,7 +129,7 @@ impl Targets {
     }
 
     /// A slow result is measured again at once, so that one lost packet does not slow down the next failover.
-    fn on_measured(&mut self, now: Instant, result: Duration) {
+    fn on_measured(&mut self, now: HardwareInstant, result: Duration) {
         let confirmed = match self.outlier.take() {
             Some(outlier) => result.min(outlier),
             None if result > NEGLIGIBLE.max(2 * self.response_time) => {
@@ -142,25 +142,25 @@ impl Targets {
         self.next_measurement = now + MONITOR_INTERVAL;
     }
 
-    pub fn assume_answer(&mut self, sent: Instant) {
+    pub fn assume_answer(&mut self, sent: HardwareInstant) {
         self.answered = self.answered.max(Some(sent));
     }
 
     /// Returns when a request was sent whose answer shows that this node reaches a target now.
-    pub fn fresh_answer(&self, now: Instant) -> Option<Instant> {
+    pub fn fresh_answer(&self, now: HardwareInstant) -> Option<HardwareInstant> {
         self.answered.filter(|sent| now <= *sent + OBJECTION_TIME / 2 + self.response_time)
     }
 
-    pub fn has_been_silent(&self, now: Instant) -> bool {
+    pub fn has_been_silent(&self, now: HardwareInstant) -> bool {
         self.answered.is_none_or(|sent| now > sent + RELAXED_INTERVAL + FREQUENT_INTERVAL + self.response_time)
     }
 
-    pub fn is_reachable(&self, now: Instant) -> bool {
+    pub fn is_reachable(&self, now: HardwareInstant) -> bool {
         self.answered.is_some_and(|sent| now <= sent + ANSWER_GAP_MAX)
     }
 
     /// Whether the targets have ignored so many requests that an operator should know.
-    pub fn is_missing(&self, now: Instant) -> bool {
+    pub fn is_missing(&self, now: HardwareInstant) -> bool {
         self.unanswered_since.is_some_and(|since| now > since + ANSWER_GAP_MAX)
     }
 
@@ -177,8 +177,8 @@ impl Targets {
 mod tests {
     use super::*;
 
-    fn at(ms: u64) -> Instant {
-        Instant::default() + Duration::from_millis(ms)
+    fn at(ms: u64) -> HardwareInstant {
+        HardwareInstant::default() + Duration::from_millis(ms)
     }
 
     #[test]

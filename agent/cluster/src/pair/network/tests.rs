@@ -3,12 +3,15 @@
 use super::*;
 use crate::{
     ids::{MILLISECOND, VoterId},
-    pair::tests::at_ms,
     view::PeerView,
 };
 
 const LEASE: Duration = Duration::from_millis(50);
 const LOST_MS: u64 = 20_000;
+
+const fn at_ms(since_boot: u64) -> HardwareInstant {
+    HardwareInstant::from_nanos(since_boot * MILLISECOND)
+}
 
 fn declared(stance: Stance) -> Declaration {
     Declaration { stance, terms: Terms::default(), may_extend: false, waives: false, is_current: true }

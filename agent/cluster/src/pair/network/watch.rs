@@ -16,7 +16,7 @@ use super::{
 use crate::{
     ids::Nanos,
     reachability::prober::ROUNDS,
-    time::{Instant, nanos},
+    time::{HardwareInstant, nanos},
 };
 
 /// The time between requests for the VIPs while this node waits.
@@ -31,12 +31,12 @@ pub(super) struct PartnerWatch {
     loss: Option<Loss>,
     wait: Option<Wait>,
     /// No wait ends before this instant, because this node may just have missed an objection.
-    listens_until: Instant,
-    observed_at: Instant,
+    listens_until: HardwareInstant,
+    observed_at: HardwareInstant,
     /// When a beacon last said that the partner is alone. Its heartbeats may be older, until it acknowledges again.
     alone_heard_at: Option<Nanos>,
-    vips_asked_at: Instant,
-    vip_answer: Option<(Responder, Instant)>,
+    vips_asked_at: HardwareInstant,
+    vip_answer: Option<(Responder, HardwareInstant)>,
 }
 
 /// The loss of the partner.
@@ -44,25 +44,25 @@ pub(super) struct PartnerWatch {
 struct Loss {
     last_seen: Nanos,
     /// The same on the hardware clock. The partner has got no later acknowledgment.
-    at: Instant,
+    at: HardwareInstant,
     assurance: Assurance,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Wait {
-    end: Instant,
-    last_answer: Instant,
+    end: HardwareInstant,
+    last_answer: HardwareInstant,
     /// The requests for the VIPs with which the wait ends.
     rounds: u32,
     rounds_left: u32,
     round_length: Duration,
     /// When the round was requested that the driver has not confirmed.
-    requested_at: Option<Instant>,
+    requested_at: Option<HardwareInstant>,
     was_prolonged: bool,
 }
 
 impl Wait {
-    fn next_round(&self) -> Option<Instant> {
+    fn next_round(&self) -> Option<HardwareInstant> {
         let due = self.end.saturating_sub(self.rounds_left * self.round_length);
         (self.rounds_left > 0).then(|| self.requested_at.map_or(due, |requested| requested + VIP_RETRY))
     }
@@ -194,7 +194,7 @@ impl PartnerWatch {
         Some(NetworkCommand::AskVips { every_group })
     }
 
-    pub fn on_vips_asked(&mut self, now: Instant) {
+    pub fn on_vips_asked(&mut self, now: HardwareInstant) {
         if let Some(wait) = &mut self.wait
             && wait.requested_at.take().is_some()
         {
@@ -203,18 +203,18 @@ impl PartnerWatch {
         }
     }
 
-    pub fn has_waited(&self, now: Instant) -> bool {
+    pub fn has_waited(&self, now: HardwareInstant) -> bool {
         self.wait.is_some_and(|wait| wait.rounds_left == 0 && now >= wait.end)
     }
 
     /// Returns when the wait needs a step, also to tell that this node has not paused.
-    pub fn due(&self, at: &Situation) -> Option<Instant> {
+    pub fn due(&self, at: &Situation) -> Option<HardwareInstant> {
         let next = self.wait.map(|wait| wait.next_round().unwrap_or(wait.end))?;
         let latest = at.now + objection_time(at.lease) / 3;
         Some(if next > at.now { next.min(latest) } else { latest })
     }
 
-    pub fn recent_vip_answer(&self, now: Instant) -> Option<Responder> {
+    pub fn recent_vip_answer(&self, now: HardwareInstant) -> Option<Responder> {
         let (responder, heard) = self.vip_answer?;
         (self.loss.is_some() && now < heard + 3 * VIP_INTERVAL).then_some(responder)
     }

@@ -15,7 +15,7 @@ use crate::{
     },
     state::MembershipPhase,
     step::context::Context,
-    time::Instant,
+    time::HardwareInstant,
     view::PeerView,
 };
 
@@ -37,7 +37,7 @@ impl TwoNode {
             if has_inherited_lease { !ctx.settings.adopted.is_empty() } else { ctx.state.owns_any(ctx.me()) };
         let is_unfit = self.unfit_since.is_some_and(|since| ctx.view.disk_hangs || ctx.now >= since + UNFIT_TIME);
         Situation {
-            now: Instant::from_nanos(ctx.now.saturating_add_signed(-ctx.view.clock_lead)),
+            now: HardwareInstant::from_nanos(ctx.now.saturating_add_signed(-ctx.view.clock_lead)),
             boot_time: ctx.now,
             clock_gain: Duration::from_nanos(ctx.view.clock_gain),
             lease: Duration::from_nanos(if ctx.started() { ctx.own_lease_ns() } else { configured }),

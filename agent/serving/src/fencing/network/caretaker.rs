@@ -6,7 +6,7 @@ use anyhow::Context as _;
 
 use super::{NetworkDriver, Plan};
 use crate::node::peer_view;
-use baton_cluster::{pair::Caretaker, time::Instant};
+use baton_cluster::{pair::Caretaker, time::HardwareInstant};
 use baton_host::clock;
 use baton_restart_helper::TieBreaker;
 
@@ -23,7 +23,7 @@ pub fn start_caretaker(plan: &str) -> anyhow::Result<TieBreaker> {
         events.try_iter().for_each(|event| caretaker.on_event(event));
         let peer = peer_view(tables, inherited.partner, me);
         let boot_time = clock::now();
-        let (limit, commands) = caretaker.step(Instant::from_nanos(clock::raw()), boot_time, &peer);
+        let (limit, commands) = caretaker.step(HardwareInstant::from_nanos(clock::raw()), boot_time, &peer);
         commands.into_iter().for_each(|command| driver.execute(command, BTreeSet::new));
         limit
     }))

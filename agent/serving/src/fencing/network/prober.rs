@@ -24,7 +24,7 @@ use baton_cluster::{
     ids::GroupId,
     pair::{Beacon, NetworkEvent, Responder},
     reachability::{budget::Priority, prober::Subject},
-    time::Instant,
+    time::HardwareInstant,
 };
 use baton_host::{
     clock,
@@ -52,7 +52,7 @@ const RESUMPTION_TIME: Duration = Duration::from_millis(200);
 const FRAMES_MAX: usize = 1_024;
 
 pub(super) enum Job {
-    AskTargets { at: Instant, by_arp: bool },
+    AskTargets { at: HardwareInstant, by_arp: bool },
     AskVips { groups: BTreeSet<GroupId>, every_group: bool },
     Beacon(Beacon),
     Replan(Box<Plan>),
@@ -70,7 +70,7 @@ pub(super) struct NetworkProber {
     sockets: BTreeMap<u32, Sockets>,
     pings: FuturesUnordered<LocalBoxFuture<'static, Option<(IpAddr, NetworkEvent)>>>,
     /// The time of the last request to the targets, until it is answered.
-    open_request: Option<Instant>,
+    open_request: Option<HardwareInstant>,
     /// The target that answered last.
     favorite: Option<IpAddr>,
     asked_vips: BTreeSet<IpAddr>,
@@ -183,7 +183,7 @@ impl NetworkProber {
     }
 
     /// Asks the target that answered last. If it is silent, pings all targets, and asks one more by ARP.
-    fn ask_targets(&mut self, at: Instant, by_arp: bool) {
+    fn ask_targets(&mut self, at: HardwareInstant, by_arp: bool) {
         let is_searching = self.open_request.replace(at).is_some() || self.favorite.is_none();
         let networks = self.survey.networks.iter();
         let targets: Vec<_> = networks.flat_map(|it| it.targets.iter().map(move |target| (it, *target))).collect();

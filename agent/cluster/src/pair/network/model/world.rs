@@ -70,7 +70,7 @@ struct Node {
     seen: Nanos,
     heard: Option<LeaseLimit>,
     withholds: bool,
-    asked: Instant,
+    asked: HardwareInstant,
     answers: Vec<Nanos>,
     answered_at: Nanos,
     stepped_at: Nanos,
@@ -245,7 +245,7 @@ impl World {
         let is_gone = is_silent || is_hung || declaration.is_some_and(|it| it.stance == Stance::Withdrawn);
         let partner_is_alone = node.heard.is_some_and(|limit| limit.is_alone);
         Situation {
-            now: Instant::from_nanos(now),
+            now: HardwareInstant::from_nanos(now),
             boot_time: now,
             clock_gain: Duration::ZERO,
             lease: LEASE,
