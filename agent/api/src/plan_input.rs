@@ -1,6 +1,6 @@
 //! Builds the input of the placement planner from a configuration and an optional status report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::status::{GroupStatus, Liveness, StatusReport, VoterStatus};
 use baton_config::{self as config, ClusterConfig, Voter};
@@ -60,6 +60,7 @@ fn plan_group(
         target: if owner.is_some() { known.and_then(|g| named(&g.moving_to)) } else { None },
         running: owner.is_some(),
         ineligible: against,
+        doubtful: BTreeSet::new(),
         scores: group.prefer.iter().map(|(n, score)| (*n, i64::from(*score))).collect(),
         stickiness: i64::from(group.stickiness),
         failback: if group.failback || !checks.is_empty() { Failback::Now } else { Failback::Off },

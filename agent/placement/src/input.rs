@@ -2,7 +2,7 @@
 //! constraints. The leader builds it from its view, `baton plan` from a status, and the golden
 //! tests from files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -109,6 +109,8 @@ pub struct Group {
     /// Why each node is not eligible, based on the node's own state. A missing node may not run the
     /// group. This is filled in only if the group has no owner or might move.
     pub ineligible: BTreeMap<VoterId, Vec<Ineligibility>>,
+    /// The nodes that may share the fault for which the group leaves its owner, while another is known not to.
+    pub doubtful: BTreeSet<VoterId>,
     /// The score of each node. A missing node has 0.
     pub scores: BTreeMap<VoterId, i64>,
     /// What weighted checks add to each node's score, which is usually negative. A missing node has 0.

@@ -235,7 +235,7 @@ impl<'w> WorkingPlan<'w> {
         // Among nodes with the same gain, the usual order decides.
         let gain = |t: &Trial| if group.by_checks { t.checks } else { t.score };
         let cost = |t: &Trial| (t.missing, t.unready, t.moves, Reverse(gain(t)), self.cost(t));
-        let best = others.filter(|t| t.possible() && !t.differs).min_by_key(cost);
+        let best = others.filter(|t| t.possible() && !t.differs && !t.is_doubtful).min_by_key(cost);
         let leads = |t: &Trial| t.missing <= here.missing && gain(t) > gain(&here).saturating_add(group.stickiness);
         let Some(best) = best.filter(leads) else {
             return false;
@@ -282,7 +282,7 @@ impl<'w> WorkingPlan<'w> {
     fn cost(&self, trial: &Trial) -> impl Ord + use<> {
         let load = self.load.get(&trial.node).copied().unwrap_or(0);
         let preference = Reverse((trial.score, trial.promotion));
-        (trial.missing, trial.differs, trial.unready, trial.moves, preference, load, trial.node)
+        (trial.missing, trial.differs, trial.unready, trial.is_doubtful, trial.moves, preference, load, trial.node)
     }
 
     /// Whether the group's pin forbids a move to `to`.

@@ -10,10 +10,9 @@ use super::moves::is_moving;
 use crate::{
     backoff::{Backoff, Occurrences},
     entry::MoveReason,
-    health::{eligibility::is_eligible, overload},
-    ids::{GroupId, MILLISECOND, Nanos, VoterId},
+    health::overload,
+    ids::{GroupId, MILLISECOND, Nanos},
     placement::BetterNode,
-    reachability::Finding,
     settings::GroupSettings,
     step::context::Context,
     time::Instant,
@@ -79,8 +78,8 @@ impl AutomaticMoves {
         let group = ctx.settings.group(id)?;
         let delay = if waiting.better.is_escape {
             escape_delay(ctx, group)
-        } else if overload::affects(ctx, id) || has_safer_refuge(ctx, group, waiting.better.node) {
-            // The clients would overload the preferred node again, or might not reach it.
+        } else if overload::affects(ctx, id) {
+            // The clients would overload the preferred node again.
             return None;
         } else {
             self.failback_delay(Instant::from_nanos(ctx.now), group)
@@ -95,14 +94,6 @@ impl AutomaticMoves {
             None => configured_delay(group),
         }
     }
-}
-
-/// Whether the owner's link is silent, so that it will leave for a node with better evidence than `preferred` has.
-fn has_safer_refuge(ctx: &Context<'_>, group: &GroupSettings, preferred: VoterId) -> bool {
-    let verdict = |node| ctx.finding(&group.id, node).verdict();
-    let owner = ctx.state.groups.get(&group.id).and_then(|state| state.owner);
-    owner.is_some_and(|owner| ctx.finding(&group.id, owner) == Finding::Silent)
-        && ctx.state.voters.keys().any(|node| verdict(*node) > verdict(preferred) && is_eligible(ctx, group, *node))
 }
 
 /// Without `failback`, only a score file can make another node better than a healthy owner.

@@ -15,7 +15,6 @@ use crate::{
         input::{Failback, PinReason},
     },
     protocol::Protocol,
-    reachability::{Finding, Verdict},
     settings::{GroupSettings, MIGRATIONS_PER_NODE_MAX},
     state::GroupState,
     step::{context::Context, output::StepOutput},
@@ -157,15 +156,7 @@ impl Placer {
         }
         let step = placement::plan(&input).steps.into_iter().find(|s| s.group == *id && s.waits.is_empty())?;
         let settled = ctx.now >= ctx.detector.start + STARTUP_GRACE || interrupts_service(cause);
-        let planned = step.to.filter(|to| settled || !placement::awaits_better(ctx, settings, *to, &load))?;
-        let is_reachable = |node: VoterId| ctx.finding(id, node).verdict() == Verdict::Reachable;
-        if ctx.finding(id, owner) != Finding::Silent || is_reachable(planned) {
-            return Some(planned);
-        }
-        // The owner leaves because another node is reachable. An unverified one may share its fault.
-        let nodes = input.nodes.keys().copied();
-        let reachable = nodes.filter(|node| is_reachable(*node) && placement::is_eligible(ctx, settings, *node));
-        Some(reachable.max_by_key(|node| settings.score(*node)).unwrap_or(planned))
+        step.to.filter(|to| settled || !placement::awaits_better(ctx, settings, *to, &load))
     }
 }
 

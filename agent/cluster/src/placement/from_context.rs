@@ -9,6 +9,7 @@ use super::{
 use crate::{
     health::eligibility,
     ids::{GroupId, VoterId},
+    reachability::Finding,
     settings::GroupSettings,
     state::{GroupState, StayReason},
     step::context::Context,
@@ -96,6 +97,8 @@ pub(crate) fn plan_input(
             }
             (*node, against)
         };
+        let doubtful = doubtful_nodes(ctx, settings, state);
+        let successor = if owner.is_none() { natural_successor(ctx, &settings.id, state, lost) } else { None };
         let group = Group {
             owner,
             target: movement.map(|m| m.to),
@@ -110,7 +113,8 @@ pub(crate) fn plan_input(
             by_checks: !settings.failback || ctx.state.directives.temporary_moves.contains_key(&settings.id),
             constraints: settings.constraints.clone(),
             pin: ctx.state.stay_reason(&settings.id).map(pin_reason).or_else(|| pin(&settings.id, state)),
-            requested_node: if owner.is_none() { natural_successor(ctx, &settings.id, state, lost) } else { None },
+            requested_node: successor.filter(|node| !doubtful.contains(node)),
+            doubtful,
         };
         Some((settings.id.clone(), group))
     });
@@ -123,6 +127,18 @@ pub(crate) fn plan_for_leaving(ctx: &Context<'_>) -> super::Plan {
     state.voters.entry(ctx.me()).and_modify(|voter| voter.standby = true);
     let pin = |_: &GroupId, group: &GroupState| group.draining().map(PinReason::Draining);
     super::plan(&plan_input(&Context { state: &state, ..*ctx }, None, pin, |_| Failback::Off))
+}
+
+/// An owner whose link is silent leaves for the nodes with the best evidence that clients reach them. Returns the
+/// other nodes.
+fn doubtful_nodes(ctx: &Context<'_>, group: &GroupSettings, state: &GroupState) -> BTreeSet<VoterId> {
+    if state.owner.or(state.last_owner).is_none_or(|owner| ctx.finding(&group.id, owner) != Finding::Silent) {
+        return BTreeSet::new();
+    }
+    let verdict = |node: &VoterId| ctx.finding(&group.id, *node).verdict();
+    let nodes = ctx.state.voters.keys();
+    let best = nodes.clone().filter(|node| eligibility::is_eligible(ctx, group, **node)).map(verdict).max();
+    nodes.filter(|node| Some(verdict(node)) < best).copied().collect()
 }
 
 /// Returns the node that should take over if it can: the prepared target of a move, or else a node

@@ -21,6 +21,7 @@ pub(super) struct Trial {
     /// Whether the node's configuration differs from the cluster's.
     pub differs: bool,
     pub unready: usize,
+    pub is_doubtful: bool,
     pub moves: usize,
     pub score: i64,
     /// The part of the score that comes from weighted checks.
@@ -48,6 +49,7 @@ impl Trial {
             missing: 0,
             differs: false,
             unready: 0,
+            is_doubtful: false,
             moves: 0,
             score: 0,
             checks: 0,
@@ -116,6 +118,7 @@ impl Trial {
                 trial.differs |= !here && plan.input.nodes.get(&node).is_some_and(|node| node.configuration_differs);
                 let unready = |why: &Vec<Ineligibility>| why.contains(&Ineligibility::Unready);
                 trial.unready += usize::from(group.ineligible.get(&node).is_some_and(unready));
+                trial.is_doubtful |= group.doubtful.contains(&node);
                 trial.moves += usize::from(position > 0 && !here && plan.at[m].is_some());
             } else {
                 trial.missing += 1;

@@ -66,6 +66,7 @@ struct FileGroup {
     /// Whether the better node has not been better for long enough.
     unripe: bool,
     unfit: BTreeMap<String, String>,
+    doubtful: Vec<String>,
     after: Vec<String>,
     with: Vec<String>,
     apart: Vec<String>,
@@ -201,6 +202,7 @@ impl FileGroup {
             target: self.moving.as_ref().map(id),
             running: self.on.is_some() && !self.starting,
             ineligible: against.collect(),
+            doubtful: self.doubtful.iter().map(id).collect(),
             scores: self.prefer.iter().map(|(n, score)| (id(n), *score)).collect(),
             checks: self.checks.iter().map(|(n, weight)| (id(n), *weight)).collect(),
             promotion: self.promotion.iter().map(|(n, score)| (id(n), *score)).collect(),
