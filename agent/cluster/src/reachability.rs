@@ -56,11 +56,14 @@ pub struct Evidence {
     /// Whether clients' packets arrive all the time, so that the next owner must get some too.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_busy: bool,
+    /// Whether the finding is only about an interface that has none of the group's VIPs or routes.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_secondary: bool,
 }
 
 impl Evidence {
     pub fn new(finding: Finding, reason: impl Into<String>) -> Self {
-        Self { finding, reason: reason.into(), epoch: None, is_busy: false }
+        Self { finding, reason: reason.into(), ..Self::default() }
     }
 
     pub fn is_unreachable(&self) -> bool {

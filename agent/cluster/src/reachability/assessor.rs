@@ -129,7 +129,10 @@ impl Assessor {
         } else {
             INTERVAL_MAX
         };
-        let assessment = self.assessed_at + interval;
+        let next_test = self.links.values().filter_map(LinkWatch::next_test).min().filter(|_| is_calm);
+        let assessment = next_test.map_or(self.assessed_at + interval, |at| {
+            at.clamp(self.assessed_at + INTERVAL_MIN, self.assessed_at + interval)
+        });
         Some(self.probes.deadline().map_or(assessment, |probe| probe.min(assessment)))
     }
 

@@ -51,6 +51,7 @@ pub(super) fn judge(host: &dyn Host, group: &GroupLayout, links: &BTreeMap<Strin
     let mut uplinks = Vec::new();
     let mut counted = Vec::new();
     let mut has_secondary_fault = false;
+    let mut silent_secondary = None;
     for (name, link) in links {
         let state = link.state();
         let has_failed = state.finding() == Finding::Silent;
@@ -63,7 +64,7 @@ pub(super) fn judge(host: &dyn Host, group: &GroupLayout, links: &BTreeMap<Strin
             Purpose::Secondary if has_failed => {
                 has_secondary_fault = true;
                 if group.other_nodes.iter().any(|node| has_no_fault(host, group, *node)) {
-                    counted.push((name, state));
+                    silent_secondary = Some(Evidence { is_secondary: true, ..state.evidence(name) });
                 }
             }
             Purpose::Routes | Purpose::Secondary | Purpose::Unused => {}
@@ -75,6 +76,7 @@ pub(super) fn judge(host: &dyn Host, group: &GroupLayout, links: &BTreeMap<Strin
         Some((name, worst)) => worst.evidence(name),
         None => Evidence::default(),
     };
+    let evidence = silent_secondary.filter(|_| !evidence.is_unreachable()).unwrap_or(evidence);
     InterfaceVerdict { evidence, has_secondary_fault }
 }
 

@@ -163,7 +163,14 @@ impl LinkWatch {
     }
 
     pub fn is_calm(&self) -> bool {
-        self.state == LinkState::Connected && self.situation.reaches_member && !self.is_in_doubt()
+        self.state == LinkState::Connected && !self.is_in_doubt()
+    }
+
+    pub fn next_test(&self) -> Option<Instant> {
+        match self.test {
+            Test::Scheduled { at } if self.situation.is_up => Some(at),
+            Test::Scheduled { .. } | Test::Due | Test::Running { .. } => None,
+        }
     }
 
     /// Whether another node has just reported a fault that this one may share.

@@ -85,6 +85,8 @@ pub struct FakeHost {
     pub down: Option<&'static str>,
     pub silent: Option<&'static str>,
     pub peer_failed_at: Option<Instant>,
+    /// The interfaces of the backplane links.
+    pub links: [&'static str; 2],
 }
 
 impl FakeHost {
@@ -98,6 +100,7 @@ impl FakeHost {
             traffic: Traffic::default(),
             down: None,
             silent: None,
+            links: ["eth0", "eth1"],
             peer_failed_at: None,
         }
     }
@@ -138,7 +141,11 @@ impl Host for FakeHost {
     }
 
     fn heartbeats(&self) -> Heartbeats<'_> {
-        Heartbeats { read_at: self.now, interval: ms(10), paths: vec![self.path(0, "eth0"), self.path(1, "eth1")] }
+        Heartbeats {
+            read_at: self.now,
+            interval: ms(10),
+            paths: vec![self.path(0, self.links[0]), self.path(1, self.links[1])],
+        }
     }
 
     fn is_up(&self, interface: &str) -> bool {

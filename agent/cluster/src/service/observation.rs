@@ -188,14 +188,16 @@ impl Observation<'_> {
     }
 
     pub(super) fn check_fails(&self, node: VoterId, id: &GroupId) -> bool {
-        let Some(report) = self.core.report_of(node) else { return false };
-        report.vetoes.iter().any(|(group, veto)| group == id && *veto == Veto::Failed)
+        self.core.report_of(node).is_some_and(|report| report.veto(id) == Some(Veto::Failed))
     }
 
     /// Whether the owner of an epoch has found that clients do not reach it.
     pub(super) fn is_cut_off(&self, owner: VoterId, id: &GroupId, epoch: Epoch, local: &LocalGroup) -> bool {
         let Some(report) = self.core.report_of(owner) else { return false };
         let evidence = report.reachability.of(id);
+        if evidence.is_secondary {
+            return false;
+        }
         let is_from_standby = local.has_confirmed_path && evidence.epoch != Some(epoch);
         if is_from_standby { evidence.finding == Finding::Silent } else { evidence.is_unreachable() }
     }

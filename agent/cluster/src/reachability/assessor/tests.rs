@@ -119,6 +119,7 @@ fn a_silent_secondary_interface_counts_only_while_another_node_is_better_off() {
             assert_eq!(b.after(200), Finding::Connected);
             a.host.bench.report(B, |report| report.reachability = b.assessor.reported.clone());
             assert_eq!(a.after(200), expected);
+            assert_eq!(a.assessor.reported.of(&crate::test_bench::web()).is_secondary, expected == Finding::Silent);
         }
     }
 }
@@ -245,4 +246,22 @@ fn a_change_brings_the_next_assessment_forward() {
     assert_eq!(node.assessor.deadline(), Some(node.host.now + CALM_INTERVAL));
     node.assessor.update(node.host.now, &node.host);
     assert_eq!(node.assessor.deadline(), Some(node.host.now + INTERVAL_MIN));
+}
+
+#[test]
+fn an_interface_without_heartbeats_is_assessed_only_as_often_as_its_tests_need() {
+    let mut node = Node::new(A, arp_group());
+    node.host.links = ["eth8", "eth9"];
+    node.after(2_000);
+    node.actions.clear();
+    let (end, mut assessments) = (node.host.now + ms(10_000), 0);
+    while node.host.now < end {
+        node.host.now = node.assessor.deadline().unwrap().saturating_sub(ms(20));
+        node.after(20);
+        assessments += 1;
+    }
+    let is_test = |action: &&Action| matches!(action, Action::Examine(Examination::Link(it)) if it.interface == "eth0");
+    let tests = node.actions.iter().filter(is_test).count();
+    assert!((10..=11).contains(&tests), "{tests} tests");
+    assert!(assessments <= 32, "{assessments} assessments");
 }

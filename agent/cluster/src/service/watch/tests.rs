@@ -7,6 +7,7 @@ use crate::{
     command::GateRole,
     entry::{AdminFlag, Entry, MoveReason, VotersEntry},
     pair,
+    reachability::{Evidence, Finding, Reachability},
     service::{Downtime, Resources, Standing},
     test_bench::{A, ARBITER, B, Bench, web},
 };
@@ -434,4 +435,14 @@ fn time_out_of_sight_is_not_measured_however_long_the_lease_is() {
     hand_over_to_b(&mut standby);
     standby.observe_after(0);
     assert!(matches!(standby.downtimes()[..], [Downtime::Unknown { at_most: Some(_), .. }]));
+}
+
+#[test]
+fn a_silent_interface_is_an_outage_only_if_clients_use_it() {
+    for (is_secondary, expected) in [(true, Service::Serving), (false, Service::Unreachable)] {
+        let mut owner = Member::new(A);
+        let evidence = Evidence { is_secondary, ..Evidence::new(Finding::Silent, "eth1 is silent") };
+        owner.bench.core.on_reachability(owner.bench.now, Reachability::new([(web(), evidence)].into()));
+        assert_eq!(owner.observe_after(10), expected);
+    }
 }
