@@ -14,7 +14,7 @@ use super::{
 };
 use baton_cluster::{ids::Nanos, time::Instant};
 use baton_host::clock;
-use baton_resources::{Health, Operation, Readiness, ResourceError};
+use baton_resources::{Health, Operation, Readiness, ResourceError, StandbyMode};
 
 /// A readiness check delays the other work of the reconciler, so its timeout is short.
 const READINESS_TIMEOUT: Duration = Duration::from_millis(250);
@@ -49,6 +49,14 @@ impl Monitor {
     /// Records that a failed move was reported, so that the next readiness check can revoke it.
     pub fn assume_unready(&mut self, reason: String) {
         self.unready = Some(reason);
+    }
+
+    /// Reports that this node is not ready until its replicas have been checked, which includes their start.
+    pub fn await_first_poll(&mut self, group: &LocalGroup) {
+        if let Some(replica) = group.stack.slots.iter().find(|slot| slot.standby_mode == StandbyMode::PolledReplica) {
+            self.unready = Some(format!("{}: the replica has not been checked yet", replica.name));
+            group.report(Report::Readiness(group.id.clone(), self.unready.clone()));
+        }
     }
 
     pub async fn run_due(&mut self, group: &mut LocalGroup, inbox: &mut Inbox) {

@@ -65,3 +65,20 @@ fn isolated_late_responses_leave_the_node_ready() {
 fn a_hung_resource_makes_the_node_unready() {
     assert!(first_reason(Vec::new()).starts_with("proxy: no response"));
 }
+
+#[test]
+fn a_node_is_not_ready_before_its_replica_has_been_checked() {
+    let mut slot = Slot::plain("db", "test", Box::new(Busy(vec![Some(Readiness::Ready)].into_iter())));
+    slot.standby_mode = baton_resources::StandbyMode::PolledReplica;
+    let (executor, mut reports) = start(Stack { slots: vec![slot], ..Stack::default() });
+    request_stop(&executor, 0);
+    let mut is_ready = true;
+    loop {
+        match next(&mut reports) {
+            Report::Readiness(_, None) => break,
+            Report::Readiness(_, Some(_)) => is_ready = false,
+            Report::Stopped(..) => assert!(!is_ready, "the node would count as a standby from now on"),
+            _ => {}
+        }
+    }
+}
