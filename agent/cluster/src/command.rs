@@ -1,6 +1,6 @@
 //! The commands that the core returns to its driver. The driver executes them in order.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 pub use baton_protocol::event::ClusterEvent;
 pub use baton_types::gate::{Electorate, GateRole, vip_lifetime};
@@ -127,12 +127,31 @@ pub enum Command {
     Record(ClusterEvent),
     /// Terminates the agent. The text explains the cause and the remedy.
     Abort(String),
+    /// Restarts the agent with an empty log. Both nodes of a pair have run alone, and the other one's log continues.
+    Rejoin,
 }
 
 impl Command {
     /// Whether an idle member gives this command from time to time.
     pub const fn is_routine(&self) -> bool {
         matches!(self, Self::Send { .. } | Self::Pair(PairCommand::Network(_)))
+    }
+}
+
+/// Why the target of a move cannot follow a [`Command::Receive`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReceiveFailure {
+    Unready(String),
+    /// The target has no fault of its own.
+    RefusedByOwner(String),
+}
+
+impl fmt::Display for ReceiveFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unready(reason) => f.write_str(reason),
+            Self::RefusedByOwner(reason) => write!(f, "the owner cannot hand over the group now: {reason}"),
+        }
     }
 }
 

@@ -38,7 +38,7 @@ use crate::{
 
 use shutdown::Shutdown;
 
-pub use self::conditions::FailingCheck;
+pub use self::{conditions::FailingCheck, timing::IDLE_STEP_MAX};
 pub use super::{
     failover::crash::CrashEvidence,
     mutations::Mutations,

@@ -92,6 +92,9 @@ pub struct Report {
     /// Those of `unready` that a forced move may bring to the sender, because their service works.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub degraded: Vec<GroupId>,
+    /// Those of `unready` whose owner has refused to hand them over to the sender.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_by_owner: Vec<GroupId>,
     /// The parts of each group's service that do not work on the sender.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub shortfalls: Vec<(GroupId, Keys)>,

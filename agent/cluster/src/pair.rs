@@ -70,7 +70,6 @@ pub use self::{
     },
     observations::{ClientProbe, ClientSide},
     types::{ConfirmationRefused, PairCommand, PairSettings, PairStatus},
-    unfenced::REJOIN,
 };
 pub use baton_protocol::raft::{ThirdVote, TieBreakerView};
 

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     adaptation::Delays,
-    command::Command,
+    command::{Command, ReceiveFailure},
+    core::IDLE_STEP_MAX,
     failover::promises::Promises,
     health::{assessment::Assessments, table::Table},
     ids::{GroupId, Incarnation, Index, MILLISECOND, Nanos, Role, VoterId},
@@ -19,8 +20,8 @@ use crate::{
 const RESEND_INTERVAL: Nanos = 100 * MILLISECOND;
 /// The interval in an idle cluster. A cluster counts as idle after this long without a change.
 const IDLE_RESEND_INTERVAL: Nanos = 1_000 * MILLISECOND;
-/// An idle voter steps at least this often, so its report needs no wake-up of its own.
-const IDLE_SLACK: Nanos = 310 * MILLISECOND;
+/// The report of an idle voter waits for its next step, and so needs no wake-up of its own.
+const IDLE_SLACK: Nanos = IDLE_STEP_MAX + 5 * MILLISECOND;
 
 /// A voter whose reports have been missing for this long is not connected.
 pub(super) const OVERDUE: Nanos = 5 * IDLE_RESEND_INTERVAL / 2;
@@ -92,7 +93,6 @@ pub(super) fn own_report(
         refused_groups: if is_node { transitions.refused_groups(ctx) } else { Vec::new() },
         stopping: transitions.briefly_stopping(ctx),
         overloads: transitions.overloads(),
-        unready: transitions.receive_failures(ctx.now),
         conditions: conditions.reported(),
         sent_at: ctx.now,
         warnings: conditions.released_warnings(),
@@ -121,6 +121,12 @@ pub(super) fn own_report(
     if ctx.settings.timing.is_adaptive {
         // No client depends on an arbiter's lease.
         report.delays = Some(if is_node { ctx.view.delays } else { Delays::default() });
+    }
+    for (id, failure) in transitions.receive_failures(ctx.now) {
+        report.unready.push((id.clone(), failure.to_string()));
+        if let ReceiveFailure::RefusedByOwner(_) = failure {
+            report.refused_by_owner.push(id.clone());
+        }
     }
     add_assessments(&mut report, ctx, assessments);
     report

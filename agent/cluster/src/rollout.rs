@@ -204,7 +204,8 @@ impl Engine {
                 let has_turn = revisions.pending_for(me).is_some();
                 let is_last = revisions.queue().eq([me]);
                 let gate = self.gate.get_or_insert_with(|| HealthGate::new(now, plan));
-                match gate.step(now, has_turn) {
+                gate.advance(now);
+                match gate.verdict(now, has_turn) {
                     GateStep::Wait => None,
                     GateStep::Verify(since) => Some(Action::Verify { since, whole_cluster: is_last }),
                     GateStep::Passed => Some(report),

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     backoff::Occurrences,
-    command::{Command, Electorate, GateRole},
+    command::{Command, Electorate, GateRole, ReceiveFailure},
     entry::{Cause, DrainSummary, Writer},
     health::{
         assessment::{Assessment, Assessments, Situation, assess},
@@ -159,9 +159,9 @@ impl Transitions {
     ///
     /// The reason is reported for the same time, even if the executor finds the group ready again
     /// immediately, because a planned move has stricter requirements.
-    pub(super) fn receive_failed(&mut self, now: Nanos, id: &GroupId, movement: Index, reason: String) {
+    pub(super) fn receive_failed(&mut self, now: Nanos, id: &GroupId, movement: Index, failure: ReceiveFailure) {
         if let Some(local) = self.groups.get_mut(id) {
-            local.refuse_move(now, movement, reason);
+            local.refuse_move(now, movement, failure);
         }
     }
 
@@ -175,13 +175,13 @@ impl Transitions {
     }
 
     /// Returns the groups that could not be received here a moment ago, each with the reason.
-    pub(super) fn receive_failures(&self, now: Nanos) -> Vec<(GroupId, String)> {
+    pub(super) fn receive_failures(&self, now: Nanos) -> Vec<(&GroupId, &ReceiveFailure)> {
         let mut failures = Vec::new();
         for (id, local) in &self.groups {
-            if let Some((until, reason)) = &local.receive_failure
+            if let Some((until, failure)) = &local.receive_failure
                 && now < *until
             {
-                failures.push((id.clone(), reason.clone()));
+                failures.push((id, failure));
             }
         }
         failures

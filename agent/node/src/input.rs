@@ -3,6 +3,7 @@
 use std::fmt;
 
 use baton_cluster::{
+    command::ReceiveFailure,
     core::{Core, GroupSettings, RequestRefused},
     entry::{DrainSummary, Entry, Writer},
     health::Condition,
@@ -85,7 +86,7 @@ pub enum GroupEvent {
     Yielded(Epoch),
     /// The group can receive connections for the planned move with this index.
     Received(Index),
-    ReceiveFailed(Index, String),
+    ReceiveFailed(Index, ReceiveFailure),
     Drained(Epoch, DrainSummary),
     Fenced(Writer, Result<String, String>),
     /// The replica on a node, outdated since this index, is in sync again.
@@ -102,7 +103,7 @@ impl GroupEvent {
             Self::Failed(epoch) => core.on_start_failed(now, group, epoch),
             Self::Yielded(epoch) => core.on_yielded(now, group, epoch),
             Self::Received(movement) => core.on_received(now, group, movement),
-            Self::ReceiveFailed(movement, reason) => core.on_receive_failed(now, group, movement, reason),
+            Self::ReceiveFailed(movement, failure) => core.on_receive_failed(now, group, movement, failure),
             Self::Drained(epoch, summary) => core.on_drained(now, group, epoch, summary),
             Self::Fenced(writer, outcome) => core.on_fenced(now, group, writer, outcome),
             Self::CaughtUp(node, since) => core.on_caught_up(now, group, node, since),

@@ -17,6 +17,14 @@ pub enum Exit {
     Restarting,
     /// The agent cannot continue. The text gives the cause and the next step.
     Failed(String),
+    /// The agent must start again, and take the log of the other node of its pair.
+    Rejoin,
+}
+
+impl From<String> for Exit {
+    fn from(cause: String) -> Self {
+        Self::Failed(cause)
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

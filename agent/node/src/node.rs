@@ -152,10 +152,10 @@ impl Node {
                 executed.map(|()| Turn::Continue)
             }
         };
-        turn.unwrap_or_else(|reason| Turn::Exit(Exit::Failed(reason)))
+        turn.unwrap_or_else(Turn::Exit)
     }
 
-    fn wake(&mut self, io: &mut Io<impl Platform>) -> Result<(), String> {
+    fn wake(&mut self, io: &mut Io<impl Platform>) -> Result<(), Exit> {
         self.woke_at = io.clock.now();
         if self.woke_at >= self.inputs_from
             && let Some(input) = io.components.next_input(&self.core)
@@ -181,7 +181,7 @@ impl Node {
         now.saturating_sub(self.view.now) > FRESH_VIEW
     }
 
-    fn take_batch(&mut self, io: &mut Io<impl Platform>, first: Input) -> Result<(), String> {
+    fn take_batch(&mut self, io: &mut Io<impl Platform>, first: Input) -> Result<(), Exit> {
         self.take(io, first)?;
         let until = self.view.now + self.core.hold_ns() / 4;
         for _ in 1..BATCH_MAX {
@@ -193,7 +193,7 @@ impl Node {
         Ok(())
     }
 
-    fn take(&mut self, io: &mut Io<impl Platform>, input: Input) -> Result<(), String> {
+    fn take(&mut self, io: &mut Io<impl Platform>, input: Input) -> Result<(), Exit> {
         let (now, core) = (io.clock.now(), &mut self.core);
         match input {
             Input::Applied(index, entry) => {
@@ -220,7 +220,7 @@ impl Node {
             }
             Input::ProposalFailed(entry) => core.on_proposal_failed(now, &entry),
             Input::AddSuccessor(entry, reply) => reply.send(core.add_successor(now, entry)),
-            Input::LogFailed(error) => return Err(format!("the Raft log failed: {error}")),
+            Input::LogFailed(error) => return Err(Exit::Failed(format!("the Raft log failed: {error}"))),
             Input::Message(from, message) => core.on_message(now, from, message),
             Input::Group(group, event) => event.apply(core, now, &group),
             Input::Reachability(reachability) => core.on_reachability(now, reachability),
@@ -262,7 +262,7 @@ impl Node {
     }
 
     /// Updates the environment before the first step after a wake-up or a batch of inputs.
-    fn refresh(&mut self, io: &mut Io<impl Platform>) -> Result<(), String> {
+    fn refresh(&mut self, io: &mut Io<impl Platform>) -> Result<(), Exit> {
         self.steps = 0;
         // A third voter may have left its vote to the tie-breaker, which makes this a pair.
         if io.log.view(&self.core).tie_breaker.third != ThirdVote::Machine {
@@ -272,7 +272,7 @@ impl Node {
             }
         }
         io.transport.refresh()?;
-        io.datapath.refresh(&self.core)
+        Ok(io.datapath.refresh(&self.core)?)
     }
 
     fn read_view(&mut self, io: &mut Io<impl Platform>) {
@@ -283,7 +283,7 @@ impl Node {
         self.phase = Phase::Stepping;
     }
 
-    fn step(&mut self, io: &mut Io<impl Platform>) -> Result<Turn, String> {
+    fn step(&mut self, io: &mut Io<impl Platform>) -> Result<Turn, Exit> {
         if self.steps == STEPS_MAX {
             warn!(steps = STEPS_MAX, "the state machine did not converge; retrying at the next deadline");
             return self.settle(io);
@@ -304,7 +304,7 @@ impl Node {
         Ok(Turn::Continue)
     }
 
-    fn execute(&mut self, io: &mut Io<impl Platform>, command: Command) -> Result<(), String> {
+    fn execute(&mut self, io: &mut Io<impl Platform>, command: Command) -> Result<(), Exit> {
         if !command.is_routine() {
             self.active_at = self.woke_at;
         }
@@ -345,7 +345,8 @@ impl Node {
                     reply.send(result.clone());
                 }
             }
-            Command::Abort(reason) => return Err(reason),
+            Command::Abort(reason) => return Err(Exit::Failed(reason)),
+            Command::Rejoin => return Err(Exit::Rejoin),
             Command::SetOnlyTcp { .. }
             | Command::Start { .. }
             | Command::Stop { .. }
@@ -361,7 +362,7 @@ impl Node {
     }
 
     /// Continues after the core has returned no more commands.
-    fn settle(&mut self, io: &mut Io<impl Platform>) -> Result<Turn, String> {
+    fn settle(&mut self, io: &mut Io<impl Platform>) -> Result<Turn, Exit> {
         let core = &self.core;
         let progress = || Progress {
             idle: core.is_locally_idle(),

@@ -71,7 +71,7 @@ use self::{
     inbox::{Inbox, Outbox},
 };
 use crate::peer_message::HandoverInbox;
-use baton_cluster::{ids::Epoch, ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
+use baton_cluster::{command::ReceiveFailure, ids::Epoch, ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
 use baton_host::{realtime, workers};
 use baton_kernel::{Flow, KernelError};
 use baton_telemetry::recorder::Recorder;
@@ -265,7 +265,7 @@ impl Executor {
         let reason = "the group is not in this node's configuration".to_owned();
         (self.reports)(match (&desired.stage, desired.stop) {
             (Stage::Running { epoch, .. }, _) => Report::StartFailed(id, *epoch, reason),
-            (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, reason),
+            (Stage::Receiving(movement), _) => Report::ReceiveFailed(id, *movement, ReceiveFailure::Unready(reason)),
             (Stage::Stopped, Some((_, epoch))) => Report::Stopped(id, epoch),
             _ => return,
         });

@@ -127,7 +127,8 @@ fn next_step(
     match result.context("the core thread exited unexpectedly; see the preceding log lines")?? {
         Exit::Stopped => Ok(Next::Exit),
         Exit::Restarting => Ok(after_restart),
-        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => {
+        Exit::Rejoin => {
+            let reason = "both nodes have run alone; restarting to take the other node's state".to_owned();
             Err(baton_serving::node::StartAgain(reason).into())
         }
         Exit::Failed(reason) => bail!(reason),

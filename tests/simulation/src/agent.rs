@@ -289,7 +289,7 @@ fn exit_agent(world: &mut World, position: usize, exit: Exit) {
             world.crash_agent(position);
             world.queue.push(world.now + world.timing.hold_ns(), Event::Start(position));
         }
-        Exit::Failed(reason) if reason == baton_cluster::pair::REJOIN => {
+        Exit::Rejoin => {
             world.trace_line(Some(position), || "! agent restarts to take its partner's log".to_owned());
             world.crash_agent(position);
             // As in the agent, nothing is left that the next start could adopt.

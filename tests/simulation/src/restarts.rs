@@ -114,7 +114,7 @@ impl World {
         }
         let mut commands = Vec::new();
         if let Some((caretaker, limit)) = &mut restart_helper.caretaker {
-            let hardware = time::Instant::from_nanos(now.saturating_add_signed(-machine.clock.lead(self.now)));
+            let hardware = time::HardwareInstant::from_nanos(now.saturating_add_signed(-machine.clock.lead(self.now)));
             (*limit, commands) = caretaker.step(hardware, now, &kernel.view(now)[&limit.partner]);
         }
         let limit = restart_helper.caretaker.as_ref().map(|(_, limit)| *limit);

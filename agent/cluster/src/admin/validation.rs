@@ -99,8 +99,8 @@ pub(crate) fn validate_request(ctx: &Context<'_>, request: &AdminRequest) -> Res
                 _ => why.to_string(),
             };
             // A target that only relays the owner's refusal has no fault of its own.
-            let relayed = placement::unready_reason(ctx, group, *to)
-                .filter(|reason| reason.starts_with(placement::OWNER_REFUSAL));
+            let is_relayed = ctx.report(*to).is_some_and(|report| report.refused_by_owner.contains(group));
+            let relayed = placement::unready_reason(ctx, group, *to).filter(|_| is_relayed);
             let reason = relayed.map_or_else(|| reasons.iter().map(text).collect::<Vec<_>>().join(", "), str::to_owned);
             let refuses = relayed.is_none() && reasons.contains(&Ineligibility::Refuses);
             Err(RequestRefused::Ineligible {

@@ -2,6 +2,7 @@
 
 use super::{Core, FAILURE_EXPIRES};
 use crate::{
+    command::ReceiveFailure,
     entry::{DrainSummary, Writer},
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     reachability::Reachability,
@@ -24,9 +25,9 @@ impl Core {
     }
 
     /// Records that the group's resources cannot receive. This node then refuses the planned move.
-    pub fn on_receive_failed(&mut self, now: Nanos, group: &GroupId, movement: Index, reason: String) {
+    pub fn on_receive_failed(&mut self, now: Nanos, group: &GroupId, movement: Index, failure: ReceiveFailure) {
         self.wake = Some(now);
-        self.transitions.receive_failed(now, group, movement, reason);
+        self.transitions.receive_failed(now, group, movement, failure);
     }
 
     /// Records that the draining flows have ended, or that the drain has timed out.

@@ -7,6 +7,9 @@ use crate::{
     timing::Timing,
 };
 
+/// The event loop steps an idle core at least this often.
+pub const IDLE_STEP_MAX: Nanos = 305 * MILLISECOND;
+
 impl Core {
     /// Returns the current length of this machine's holds.
     pub fn hold_ns(&self) -> Nanos {
@@ -35,8 +38,8 @@ impl Core {
 
     /// Returns the time from an owner's last heartbeat until its successor may serve, or its fence begins.
     pub fn failover_time(&self) -> Nanos {
-        let timing = Timing { lease_ns: self.lease_ns().max(self.settings.timing.lease_ns), ..self.settings.timing };
         let ctx = self.context(self.now);
+        let timing = Timing { lease_ns: ctx.assumed_lease_ns(), ..self.settings.timing };
         match ctx.pair() {
             Some(pair) if !pair.uses_network() => pair.early_ns.max(timing.hold_ns()),
             // The node writes its vote, the first entry of its term, and `alone`.

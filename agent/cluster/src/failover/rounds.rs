@@ -258,7 +258,7 @@ fn is_takeover_blocked_by_disk(ctx: &Context<'_>, node: VoterId) -> bool {
 /// duration to do so.
 pub(crate) fn no_lease_at(ctx: &Context<'_>, node: VoterId) -> Option<Nanos> {
     let history = ctx.detector.history(node);
-    let lease_ns = ctx.settings.timing.lease_ns.max(ctx.state.lease_ns);
+    let lease_ns = ctx.assumed_lease_ns();
     let two_heartbeats = 2 * ctx.interval_ns();
     let reported_long_enough = ctx.deadline(history.no_lease_since?, (lease_ns / 2).max(two_heartbeats));
     let time_to_obtain = if history.held_lease { 0 } else { lease_ns };

@@ -20,9 +20,6 @@ use crate::{
     time::nanos,
 };
 
-/// The reason of the [`Command::Abort`] after which the agent starts again by itself.
-pub const REJOIN: &str = "both nodes have run alone; restarting to take the other node's state";
-
 impl TwoNode {
     pub(super) fn step_network(
         &mut self,
@@ -102,7 +99,7 @@ impl TwoNode {
             Verdict::WaitUntil(due) => out.wake_at(due.as_nanos()),
             Verdict::Yield => {
                 out.push(Command::Pair(PairCommand::Permit(false)));
-                out.push(Command::Abort(REJOIN.to_owned()));
+                out.push(Command::Rejoin);
             }
         }
     }

@@ -21,9 +21,6 @@ pub(super) use self::from_context::{
 pub(crate) use crate::health::eligibility::is_eligible;
 pub use baton_placement::*;
 
-/// The start of the reason that the target of a move reports when the owner has refused the move.
-pub const OWNER_REFUSAL: &str = "the owner cannot hand over the group now";
-
 /// Why a group is on its node, or has no owner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Explanation {

@@ -53,22 +53,28 @@ impl HealthGate {
         Duration::from_nanos(plan.health_timeout_ns) + Duration::from_nanos(plan.settle_ns)
     }
 
-    /// After the node's own turn, only a definite failure counts.
-    pub(super) fn step(&mut self, now: Instant, has_turn: bool) -> GateStep {
-        match &self.stage {
-            Stage::Failed(problem) => return GateStep::Failed(problem.clone()),
-            Stage::Passed if has_turn => return GateStep::Passed,
-            Stage::Unproven | Stage::FinalProof if has_turn && now >= self.deadline => {
-                return GateStep::Failed(self.last_obstacle.clone());
-            }
-            Stage::SettlingUntil(end) if now >= *end => {
-                self.stage = Stage::FinalProof;
-                self.since = now;
-            }
-            _ if now < self.verify_at => return GateStep::Wait,
-            _ => {}
+    /// Ends the settling time when it is over.
+    pub(super) fn advance(&mut self, now: Instant) {
+        if matches!(self.stage, Stage::SettlingUntil(end) if now >= end) {
+            self.stage = Stage::FinalProof;
+            self.since = now;
+            self.verify_at = now;
+            // The final proof gets one attempt, however late the node has settled.
+            self.deadline = self.deadline.max(now + VERIFY_INTERVAL);
         }
-        GateStep::Verify(self.since)
+    }
+
+    /// After the node's own turn, only a definite failure counts.
+    pub(super) fn verdict(&self, now: Instant, has_turn: bool) -> GateStep {
+        match &self.stage {
+            Stage::Failed(problem) => GateStep::Failed(problem.clone()),
+            Stage::Passed if has_turn => GateStep::Passed,
+            Stage::Unproven | Stage::FinalProof if has_turn && now >= self.deadline => {
+                GateStep::Failed(self.last_obstacle.clone())
+            }
+            _ if now < self.verify_at => GateStep::Wait,
+            _ => GateStep::Verify(self.since),
+        }
     }
 
     pub(super) fn observe(&mut self, now: Instant, fitness: Fitness) {
@@ -101,7 +107,8 @@ mod tests {
         let mut gate = HealthGate::new(Instant::BOOT, &plan);
         for time in (0..).step_by(100) {
             let fitness = if is_healthy_at(time) { Fitness::Healthy } else { Fitness::Pending("slow".to_owned()) };
-            match gate.step(Instant::from_nanos(time * MILLISECOND), true) {
+            gate.advance(Instant::from_nanos(time * MILLISECOND));
+            match gate.verdict(Instant::from_nanos(time * MILLISECOND), true) {
                 GateStep::Verify(_) => gate.observe(Instant::from_nanos(time * MILLISECOND), fitness),
                 verdict => return (verdict, time),
             }

@@ -205,6 +205,11 @@ impl<'a> Context<'a> {
         id == self.me() || self.peer(id).is_some_and(|p| is_reachable(self.now, p, self.hold_ns()))
     }
 
+    /// Returns the lease duration that another member may use: the one in the log, or a longer configured one.
+    pub(crate) fn assumed_lease_ns(&self) -> Nanos {
+        self.settings.timing.lease_ns.max(self.state.lease_ns)
+    }
+
     /// Whether this machine and `id` can reach each other, and the agent of `id` is not hung.
     pub(crate) fn has_contact(&self, id: VoterId) -> bool {
         self.is_reachable(id) && !self.is_hung(id) && self.peer(id).is_some_and(|p| !p.cannot_reach_me)

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     backoff::Occurrences,
-    command::{Command, DrainKind, GateRole},
+    command::{Command, DrainKind, GateRole, ReceiveFailure},
     entry::{Cause, DrainSummary, Entry},
     failover::grace::GraceTimer,
     health::{assessment::Assessment, overload::OverloadMemory},
@@ -43,7 +43,7 @@ pub(super) struct LocalGroup {
     /// The move for which the resources' state has been exported.
     exported: Option<Index>,
     /// Until when the last failure to receive the group is reported, and its reason.
-    pub(super) receive_failure: Option<(Nanos, String)>,
+    pub(super) receive_failure: Option<(Nanos, ReceiveFailure)>,
     /// Until when this node refuses the group.
     pub(super) refused_until: Nanos,
     /// The group's recent failures here, if it may be retried before `refused_until`.
@@ -155,7 +155,7 @@ impl LocalGroup {
             && group.and_then(|g| g.movement).is_some_and(|m| m.id == movement && !m.ready && !m.forced)
             && let Some(reason) = &assessment.degraded
         {
-            self.refuse_move(ctx.now, movement, reason.clone());
+            self.refuse_move(ctx.now, movement, ReceiveFailure::Unready(reason.clone()));
         }
         self.end_refusal_if_retry_is_due(ctx, id, out);
         let owned = group.filter(|g| g.owner == Some(ctx.me()));

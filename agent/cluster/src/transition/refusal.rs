@@ -4,6 +4,7 @@
 use super::local::{LocalGroup, Stage};
 use crate::{
     backoff::Backoff,
+    command::ReceiveFailure,
     ids::{GroupId, Index, MILLISECOND, Nanos, Role, VoterId},
     placement,
     step::{context::Context, output::StepOutput},
@@ -34,7 +35,7 @@ impl LocalGroup {
     }
 
     /// See [`super::Transitions::receive_failed`].
-    pub(super) fn refuse_move(&mut self, now: Nanos, movement: Index, reason: String) {
+    pub(super) fn refuse_move(&mut self, now: Nanos, movement: Index, failure: ReceiveFailure) {
         let until = now.saturating_add(RECEIVE_EXPIRES);
         match self.stage {
             Stage::Receiving { movement: current, .. } if current == movement => self.refused_until = until,
@@ -42,7 +43,7 @@ impl LocalGroup {
             Stage::Stopping(_) | Stage::Stopped | Stage::Draining { .. } => {}
             _ => return,
         }
-        self.receive_failure = Some((until, reason));
+        self.receive_failure = Some((until, failure));
     }
 
     /// Stops refusing a group that has failed here, if no other node can take it and the backoff has

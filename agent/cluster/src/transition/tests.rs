@@ -329,7 +329,12 @@ fn a_target_that_cannot_receive_refuses_and_stops_what_it_prepared() {
     bench.view.steers = A.bit();
     let movement = bench.apply(&prepared(true)[0]);
     bench.settle();
-    bench.core.on_receive_failed(bench.now, &web(), movement, "no back end is up".to_owned());
+    bench.core.on_receive_failed(
+        bench.now,
+        &web(),
+        movement,
+        crate::command::ReceiveFailure::Unready("no back end is up".to_owned()),
+    );
     let commands = bench.settle();
     assert!(group_commands(commands.clone()).contains(&stop(0)));
     // The target is also the leader, and aborts the move.
@@ -360,7 +365,12 @@ fn a_target_that_timed_out_still_reports_the_reason() {
     bench.settle();
     bench.apply(&Entry::Abandon { group: web(), epoch: 1, movement, why: AbortReason::TimedOut });
     assert!(group_commands(bench.settle()).contains(&stop(0)));
-    bench.core.on_receive_failed(bench.now, &web(), movement, "stick tables are still being learnt".to_owned());
+    bench.core.on_receive_failed(
+        bench.now,
+        &web(),
+        movement,
+        crate::command::ReceiveFailure::Unready("stick tables are still being learnt".to_owned()),
+    );
     bench.settle();
     let request = AdminRequest::Move { group: web(), to: B, force: false };
     let refused = bench.core.check_request(bench.now, &request).unwrap_err().to_string();

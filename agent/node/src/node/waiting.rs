@@ -1,6 +1,7 @@
 //! Decides for how long the event loop sleeps, and whether a step was worth waking other threads.
 
 use baton_cluster::{
+    core::IDLE_STEP_MAX,
     ids::{MILLISECOND, Nanos},
     message::Message,
     pair::NetworkEvent,
@@ -17,7 +18,6 @@ const IDLE_AFTER: Nanos = 500 * MILLISECOND;
 /// An idle member steps after this time plus the hold, up to the limit. After 250 ms and two holds without a
 /// snapshot, the downtime accounting may assume that the member was paused.
 const IDLE_STEP: Nanos = 240 * MILLISECOND;
-const IDLE_STEP_MAX: Nanos = 305 * MILLISECOND;
 
 impl Node {
     pub(super) fn next_wait(&mut self, now: Nanos, woken_before_expiry: bool) -> Wait {

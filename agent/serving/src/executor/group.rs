@@ -56,6 +56,7 @@ impl GroupReconciler {
     pub async fn run(mut self, adopted: bool) {
         self.group.state.adopted = adopted;
         if !adopted {
+            self.monitor.await_first_poll(&self.group);
             stopping::stop_leftovers(&mut self.group, self.flags.saved_unmanaged()).await;
         }
         for at in 0..self.group.stack.slots.len() {
@@ -147,9 +148,9 @@ impl GroupReconciler {
             Stage::Receiving(movement) => match receiving::receive(group, inbox, *movement, desired).await {
                 None => {}
                 Some(Ok(())) => group.report(Report::Received(group.id.clone(), *movement)),
-                Some(Err(reason)) => {
-                    self.monitor.assume_unready(reason.clone());
-                    group.report(Report::ReceiveFailed(group.id.clone(), *movement, reason));
+                Some(Err(failure)) => {
+                    self.monitor.assume_unready(failure.to_string());
+                    group.report(Report::ReceiveFailed(group.id.clone(), *movement, failure));
                 }
             },
             Stage::Fenced(target) => storage::fence(group, inbox, target).await,

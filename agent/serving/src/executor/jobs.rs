@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::peer_message::PeerMessage;
 use baton_cluster::{
+    command::ReceiveFailure,
     entry::Writer,
     health::Condition,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
@@ -114,7 +115,7 @@ pub enum Report {
     /// This node is ready to receive traffic for the planned move with this index.
     Received(GroupId, Index),
     /// The preparation for a planned move failed. The core requests a stop of what was prepared.
-    ReceiveFailed(GroupId, Index, String),
+    ReceiveFailed(GroupId, Index, ReceiveFailure),
     /// The outcome of [`Job::Operate`].
     Answer(Ticket, Result<String, String>),
     /// A message for another agent.

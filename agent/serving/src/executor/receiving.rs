@@ -12,8 +12,8 @@ use super::{
     preparation::{self, EXPORT_TIMEOUT, Preparations},
     services,
 };
-use crate::peer_message::{HandedOver, Handover};
-use baton_cluster::{ids::Index, placement::OWNER_REFUSAL};
+use crate::peer_message::HandedOver;
+use baton_cluster::{command::ReceiveFailure, ids::Index};
 use baton_resources::{Context, Operation, ResourceError, Work};
 use baton_telemetry::notice::Notice;
 
@@ -32,18 +32,18 @@ pub(super) async fn receive(
     inbox: &mut Inbox,
     movement: Index,
     desired: &DesiredState,
-) -> Option<Result<(), String>> {
+) -> Option<Result<(), ReceiveFailure>> {
     let mut steps = if desired.is_move_forced { Preparations::forced() } else { Preparations::required() };
     if desired.is_move_forced {
         steps.skipped.extend(desired.failed_readiness_check.clone());
     }
     // Refuse before the owner migrates a resource, because afterward it could only be restarted.
     if let Err(reason) = inbox.run_cancellable(CancelOn::NewStage, check_can_receive(group, &mut steps)).await? {
-        return Some(Err(reason));
+        return Some(Err(ReceiveFailure::Unready(reason)));
     }
     let state = match await_handover(group, inbox, movement, desired.owner_confirms, steps.elapsed()).await? {
         Ok(state) => state,
-        Err(reason) => return Some(Err(reason)),
+        Err(failure) => return Some(Err(failure)),
     };
     steps.skipped.extend_from_slice(&state.skipped);
     // The connections that this node routes to a VIP must be protected before the address becomes local.
@@ -55,11 +55,12 @@ pub(super) async fn receive(
     if let Err(reason) =
         inbox.run_cancellable(CancelOn::NewStage, prepare_all(group, movement, &state, &mut steps)).await?
     {
-        return Some(Err(reason));
+        return Some(Err(ReceiveFailure::Unready(reason)));
     }
     report_skipped(group, &steps.skipped);
     if group.stack.assigns_first {
-        return inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await;
+        let attracted = inbox.run_cancellable(CancelOn::NewStage, super::assignment::attract(group)).await?;
+        return Some(attracted.map_err(ReceiveFailure::Unready));
     }
     Some(Ok(()))
 }
@@ -94,7 +95,7 @@ async fn await_handover(
     movement: Index,
     owner_confirms: bool,
     elapsed: Duration,
-) -> Option<Handover> {
+) -> Option<Result<HandedOver, ReceiveFailure>> {
     let migrating = group.stack.migrating();
     let timeout = if group.stack.switches_over && owner_confirms {
         // A switchover must not proceed unconfirmed. The leader ends a move that takes too long.
@@ -110,9 +111,11 @@ async fn await_handover(
     let arrival = group.shared.handovers.take(&group.id, movement, timeout);
     let handover = match inbox.run_cancellable(CancelOn::NewStage, arrival).await? {
         Some(Ok(states)) => Ok(states),
-        Some(Err(why)) => Err(format!("{OWNER_REFUSAL}: {why}")),
+        Some(Err(why)) => Err(ReceiveFailure::RefusedByOwner(why)),
         // The resource may or may not have left the owner.
-        None if migrating.is_some() => Err("the owner did not confirm the result of the live migration".to_owned()),
+        None if migrating.is_some() => {
+            Err(ReceiveFailure::Unready("the owner did not confirm the result of the live migration".to_owned()))
+        }
         None => {
             let skipped = vec!["the newest runtime changes (the owner did not send them in time)".to_owned()];
             Ok(HandedOver { skipped, ..HandedOver::default() })

@@ -82,9 +82,9 @@ impl ReportTranslator {
             }
             Report::Stopped(group, epoch) => out.input(&group, GroupEvent::Stopped(epoch)),
             Report::Received(group, movement) => out.input(&group, GroupEvent::Received(movement)),
-            Report::ReceiveFailed(group, movement, reason) => {
-                error!(%group, error = reason, "cannot prepare to receive group");
-                out.input(&group, GroupEvent::ReceiveFailed(movement, reason));
+            Report::ReceiveFailed(group, movement, failure) => {
+                error!(%group, error = failure.to_string(), "cannot prepare to receive group");
+                out.input(&group, GroupEvent::ReceiveFailed(movement, failure));
             }
             Report::Fenced(group, writer, outcome) => {
                 let node = writer.node.name();

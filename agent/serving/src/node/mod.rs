@@ -61,7 +61,6 @@ use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
     command::GateRole,
     ids::{Incarnation, VoterId},
-    pair::REJOIN,
     time::Instant,
 };
 use baton_host::{
@@ -229,7 +228,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     {
         warn!(%error, "cannot mark `data_dir` as an outdated copy");
     }
-    if matches!(&exit, Ok(Exit::Failed(reason)) if reason == REJOIN) {
+    if let Ok(Exit::Rejoin) = exit {
         rejected_start::note_defeat(config, node.core().state());
     }
     if let Ok(Exit::Stopped) = exit {

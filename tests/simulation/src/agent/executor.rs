@@ -72,7 +72,7 @@ pub fn finish(world: &mut World, position: usize, process: &mut Process, slot: u
         (None, Outcome::Stopped) => GroupEvent::Stopped(number),
         (Some(Running::Receiving(at)), Outcome::Received) if at == number => GroupEvent::Received(number),
         (Some(Running::Receiving(at)), Outcome::ReceiveFailed) if at == number => {
-            GroupEvent::ReceiveFailed(number, String::new())
+            GroupEvent::ReceiveFailed(number, baton_cluster::command::ReceiveFailure::Unready(String::new()))
         }
         (Some(Running::Draining(at)), Outcome::Drained) if at == number => {
             GroupEvent::Drained(number, DrainSummary::default())

@@ -491,7 +491,7 @@ fn target_refuses_a_move_before_the_migration_starts() {
     let (executor, mut reports) = start(stack(vec![guest.on(&[]), proxy.on(&[])]));
     executor.publish(&group(), |desired| desired.set_stage(Stage::Receiving(7)));
     // The refusal comes before any handover message from the owner.
-    assert!(matches!(next(&mut reports), Report::ReceiveFailed(_, 7, why) if why.contains("it will not")));
+    assert!(matches!(next(&mut reports), Report::ReceiveFailed(_, 7, why) if why.to_string().contains("it will not")));
 }
 
 #[test]

@@ -164,6 +164,7 @@ fn execute(lab: &mut Lab, id: VoterId, command: Command) {
         Command::Elect => elect(lab, id),
         Command::Pair(command) => panic!("unexpected two-node command: {command:?}"),
         Command::Abort(why) => panic!("core {id} aborts: {why}"),
+        Command::Rejoin => panic!("core {id} is in no pair"),
         Command::Announce { .. }
         | Command::Export { .. }
         | Command::SetOnlyTcp { .. }
