@@ -136,6 +136,11 @@ impl ResourceInfo {
         self.run_dir.join(format!("{}.{extension}", self.file_stem()))
     }
 
+    /// Like [`Self::file`], for a file that survives a reboot.
+    pub(crate) fn lasting_file(&self, extension: &str) -> PathBuf {
+        self.data_dir.join(format!("{}.{extension}", self.file_stem()))
+    }
+
     /// Builds the error of a failed operation from the object, the cause and the remedy.
     pub fn failed(
         &self,

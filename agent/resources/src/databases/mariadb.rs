@@ -14,7 +14,7 @@ use baton_host::process::PATH;
 use baton_replication::{Durability, Instance, Mode};
 use rustix::process::Signal;
 
-use self::gtid::{gtids, newest};
+use self::gtid::{gtids, newest, total};
 use super::{
     Daemon, Database, Outcome, Server, Start,
     audit::Audit,
@@ -176,6 +176,32 @@ fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\\', r"\\").replace('\'', "''").replace('\n', r"\n"))
 }
 
+/// Interprets the result of [`STATUS`].
+fn describe(status: &Fields) -> Outcome<Instance> {
+    let lists = ["logged", "replicated", "Gtid_IO_Pos"].map(|name| status.text(name));
+    let history = gtids(&lists[..2]);
+    let tips = newest(&history);
+    Ok(Instance {
+        is_primary: matches!(status.text("is_read_only"), "0" | "OFF"),
+        is_following: status.text("Slave_IO_Running") == "Yes"
+            && status.text("Slave_SQL_Running") == "Yes"
+            && status.text("Using_Gtid") != "No",
+        received: total(&newest(&gtids(&lists))),
+        applied: total(&tips),
+        history,
+        tips,
+        mode: if status.number("is_synchronous")? == 1 { Mode::Synchronous } else { Mode::Asynchronous },
+        waits_for_replica: status.text("waits") == "ON",
+        durability: if matches!(status.text("flushes"), "1" | "3") { Durability::AsPrimary } else { Durability::None },
+        has_user_data: status.number("user_schemas")? > 0,
+        is_not_acknowledging: status.text("acknowledges") == "OFF",
+        ..Instance::default()
+    })
+}
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("mariadb", |bytes| drop(describe(&Fields::parse(&baton_parsers::text(bytes)))));
+
 #[async_trait]
 impl Database for MariaDb {
     fn daemon(&self) -> Daemon {
@@ -198,34 +224,12 @@ impl Database for MariaDb {
         if self.awaits_position().await {
             return Err("the server has not completed its first start after a rebuild".to_owned());
         }
-        let status = self.status().await?;
-        let lists = ["logged", "replicated", "Gtid_IO_Pos"].map(|name| status.text(name));
-        let history = gtids(&lists[..2]);
-        let tips = newest(&history);
-        let is_primary = matches!(status.text("is_read_only"), "0" | "OFF");
-        // A login without this privilege loses only the events, which the audit reports.
-        let enabled_jobs = if is_primary { self.enabled_events().await.ok() } else { None };
-        Ok(Instance {
-            is_primary,
-            enabled_jobs: enabled_jobs.unwrap_or_default(),
-            is_following: status.text("Slave_IO_Running") == "Yes"
-                && status.text("Slave_SQL_Running") == "Yes"
-                && status.text("Using_Gtid") != "No",
-            received: newest(&gtids(&lists)).values().sum(),
-            applied: tips.values().sum(),
-            history,
-            tips,
-            mode: if status.number("is_synchronous")? == 1 { Mode::Synchronous } else { Mode::Asynchronous },
-            waits_for_replica: status.text("waits") == "ON",
-            durability: if matches!(status.text("flushes"), "1" | "3") {
-                Durability::AsPrimary
-            } else {
-                Durability::None
-            },
-            has_user_data: status.number("user_schemas")? > 0,
-            is_not_acknowledging: status.text("acknowledges") == "OFF",
-            ..Instance::default()
-        })
+        let mut own = describe(&self.status().await?)?;
+        if own.is_primary {
+            // A login without this privilege loses only the events, which the audit reports.
+            own.enabled_jobs = self.enabled_events().await.unwrap_or_default();
+        }
+        Ok(own)
     }
 
     async fn has_contents(&self) -> Outcome<bool> {

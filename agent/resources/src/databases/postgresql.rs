@@ -75,11 +75,6 @@ impl PostgreSql {
         }
     }
 
-    /// Whether synchronous commits are turned on and off as replicas come and go.
-    fn has_managed_commits(&self) -> bool {
-        self.spec.parameter("rep_mode", "") == "sync"
-    }
-
     fn tool(&self, name: &str, arguments: &[&str]) -> Tool {
         let path = self.programs.join(name).to_string_lossy().into_owned();
         // The `pgsql` agent has a parameter for the path of psql.
@@ -148,7 +143,9 @@ impl PostgreSql {
 
 /// Returns a position inside the last checkpoint record.
 fn after_checkpoint(control: &Fields) -> Outcome<u64> {
-    Ok(lsn(control.text("Latest checkpoint location")).ok_or("pg_controldata did not report a checkpoint")? + 1)
+    Ok(lsn(control.text("Latest checkpoint location"))
+        .ok_or("pg_controldata did not report a checkpoint")?
+        .saturating_add(1))
 }
 
 fn cluster_state(control: &Fields) -> &str {
@@ -158,6 +155,14 @@ fn cluster_state(control: &Fields) -> &str {
 fn has_crashed_as_primary(control: &Fields) -> bool {
     matches!(cluster_state(control), "in production" | "shutting down" | "in crash recovery")
 }
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("postgresql", |bytes| {
+    let text = baton_parsers::text(bytes);
+    let control = Fields::parse(&text);
+    let own = timelines::describe("1", 2, &text, after_checkpoint(&control).unwrap_or(0));
+    own.contains(&own);
+});
 
 fn sql_array(texts: &[String]) -> String {
     let quoted: Vec<String> = texts.iter().map(|text| format!("'{}'", text.replace('\'', "''"))).collect();
@@ -187,7 +192,7 @@ impl Database for PostgreSql {
         let is_primary = status.text("is_standby") == "f";
         let waits = status.text("waits") == "t";
         let is_synchronous =
-            (waits || self.has_managed_commits()) && !matches!(status.text("commits"), "off" | "local");
+            (waits || self.spec.has_managed_commits()) && !matches!(status.text("commits"), "off" | "local");
         Ok(Instance {
             is_primary,
             is_following: status.text("status") == "streaming",
@@ -262,7 +267,7 @@ impl Database for PostgreSql {
 
     async fn check_restart(&self, is_primary: bool) -> Outcome {
         // This also rejects an invalid configuration.
-        let lowered = self.lowered_limits().await?;
+        let lowered = self.lowered_limits(&self.control_data().await?).await?;
         if is_primary { Ok(()) } else { self.await_lowering(&lowered).await }
     }
 
@@ -275,7 +280,11 @@ impl Database for PostgreSql {
     async fn stop_for_restart(&self, server: &Server) -> Outcome {
         server.stop().await?;
         // Only a primary records lower limits, and the resource agents start every server as a standby.
-        if self.lowered_limits().await?.is_empty() { Ok(()) } else { self.run_alone(server).await }
+        if self.lowered_limits(&self.control_data().await?).await?.is_empty() {
+            Ok(())
+        } else {
+            self.run_alone(server).await
+        }
     }
 
     async fn promote(&self) -> Outcome {
@@ -292,7 +301,7 @@ impl Database for PostgreSql {
     }
 
     fn manages_waiting(&self, _own: &Instance) -> bool {
-        self.has_managed_commits()
+        self.spec.has_managed_commits()
     }
 
     /// The resource agent includes this file in the configuration, and resets it at each start.

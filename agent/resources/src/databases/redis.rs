@@ -106,7 +106,7 @@ impl Redis {
     }
 
     fn follow_command(&self, host: &str) -> String {
-        format!("REPLICAOF {} {}", quote(host.as_bytes()), quote(self.spec.parameter("port", "6379").as_bytes()))
+        format!("REPLICAOF {} {}", quote(host.as_bytes()), quote(self.spec.database_port().as_bytes()))
     }
 
     /// With `appendonly`, the server would ignore a snapshot that is its only data, and start empty. A
@@ -148,7 +148,7 @@ fn parse(output: &str) -> Outcome<Instance> {
     // A branch without writes of its own does not distinguish the server from its parent.
     let tip = parent.clone().filter(|(_, end)| *end == offset).unwrap_or_else(|| branch.clone());
     // Redis counts writes only once it has had a replica, so any data is ahead of none.
-    let position = offset + u64::from(has_keys || offset > 0);
+    let position = offset.saturating_add(u64::from(has_keys || offset > 0));
     Ok(Instance {
         is_primary: info.text("role") == "master",
         is_following: info.text("master_link_status") == "up",

@@ -19,7 +19,7 @@ impl Replicas {
 
     /// Whether the `pgsql` agent may have let the primary continue alone. It commits an attribute first.
     pub(super) async fn has_agent_stopped_waiting(&self) -> bool {
-        if !self.has_data_status {
+        if !self.has_managed_commits {
             return false;
         }
         let Some(attributes) = self.attributes().await else { return false };

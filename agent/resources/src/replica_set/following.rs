@@ -140,9 +140,10 @@ impl Follower {
             return self.rebuild(replicas, server, node, Method::Copy).await.map(Some);
         }
         match server.inspect_stopped(&primary).await? {
-            Some(own) if !primary.contains(&own) => {
-                self.rebuild(replicas, server, node, Method::choose(&own, &primary)).await.map(Some)
-            }
+            Some(own) if !primary.contains(&own) => self
+                .rebuild(replicas, server, node, Method::choose(&own, &primary, server.can_rewind()))
+                .await
+                .map(Some),
             _ => Ok(None),
         }
     }
@@ -159,7 +160,10 @@ impl Follower {
                 return Ok(Some(format!("the server has writes that {name} lacks; run `{command}`")));
             }
             if !server.overwrites_replicas() || !replicas.has_followed(&primary).await {
-                return self.rebuild(replicas, server, node, Method::choose(own, &primary)).await.map(Some);
+                return self
+                    .rebuild(replicas, server, node, Method::choose(own, &primary, server.can_rewind()))
+                    .await
+                    .map(Some);
             }
             // The server has only forgotten its position, so it has no data that is worth keeping.
             replicas.leave(server).await?;
@@ -260,9 +264,8 @@ impl Follower {
             let _absence = absence;
             work.await
         }));
-        let planned = if server.can_rewind() { method } else { Method::Copy };
-        self.rebuild = Rebuild::Running { source, method: planned, began: Instant::now(), task };
-        Ok(planned.describe(name))
+        self.rebuild = Rebuild::Running { source, method, began: Instant::now(), task };
+        Ok(method.describe(name))
     }
 
     async fn host_of(&mut self, replicas: &Replicas, node: VoterId) -> String {

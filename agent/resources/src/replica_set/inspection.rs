@@ -38,17 +38,24 @@ impl Replicas {
     async fn watch_settings(&self, server: &Server) {
         let mut published = self.publisher("settings");
         loop {
-            published.set(&self.audit_server(server).await.findings);
-            // A server that has just started should be audited before it can be promoted.
-            let is_first = server.shared.audit.borrow().settings.is_empty();
-            sleep(if is_first { INTERVAL / 4 } else { INTERVAL }).await;
+            let audit = self.audit_server(server).await;
+            published.set(&audit.findings);
+            // The replicas should soon know whether a server that is starting meets the assumptions.
+            let is_starting = server.shared.audit.borrow().settings.is_empty() && audit.findings.is_empty();
+            sleep(if is_starting { INTERVAL / 4 } else { INTERVAL }).await;
         }
     }
 
     async fn audit_server(&self, server: &Server) -> Audit {
         let Some(process) = server.process().await else { return Audit::default() };
         let mut audit = match within(QUERY_TIMEOUT, server.query()).await {
-            Ok(own) => self.audit_settings(server, &own).await,
+            Ok(own) => {
+                let mut audit = self.audit_settings(server, &own).await;
+                if let Ok(Some((_, primary))) = self.primary().await {
+                    server.note_differences(&mut audit, &primary.settings);
+                }
+                audit
+            }
             Err(error) => self.explain_silence(server, &error).await,
         };
         if spawn_blocking(move || process.uses_deleted_code()).await.unwrap_or(false) {
@@ -63,7 +70,7 @@ impl Replicas {
         audit
     }
 
-    async fn audit_settings(&self, server: &Server, own: &Instance) -> Audit {
+    pub(super) async fn audit_settings(&self, server: &Server, own: &Instance) -> Audit {
         let mut audit = Audit::default();
         match timeout(QUERY_TIMEOUT, server.audit_settings(own)).await {
             Ok(Ok(found)) => audit = found,
@@ -74,9 +81,6 @@ impl Replicas {
             _ => return server.shared.audit.borrow().clone(),
         }
         server.shared.audit.send_replace(audit.clone());
-        if let Ok(Some((_, primary))) = self.primary().await {
-            server.note_differences(&mut audit, &primary.settings);
-        }
         audit
     }
 

@@ -122,7 +122,7 @@ pub(crate) struct Replicas {
     max_lag: Nanos,
     keep_copies: usize,
     /// Whether the resource agent would record which replica is synchronous.
-    has_data_status: bool,
+    has_managed_commits: bool,
     /// `None` if only the resource agent knows the state of the data.
     pub server: Option<Server>,
     /// Whether the primary on another node met all assumptions when it was last seen.
@@ -138,7 +138,7 @@ impl Replicas {
             notifier: notifier.clone(),
             max_lag: spec.max_lag_ns.unwrap_or(MAX_LAG),
             keep_copies: spec.keep_copies.unwrap_or(KEEP_COPIES),
-            has_data_status: spec.parameter("rep_mode", "") == "sync",
+            has_managed_commits: spec.has_managed_commits(),
             server: Server::of(info, spec),
             was_primary_safe: Arc::default(),
         })

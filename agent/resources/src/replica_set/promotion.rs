@@ -66,7 +66,6 @@ impl Replicas {
             };
             match step {
                 Step::Promote(mode) => {
-                    self.record_superseded(&view).await?;
                     self.write(epoch, set_after_promotion(&view, mode)).await?;
                     return Ok(view.set);
                 }
@@ -96,13 +95,13 @@ impl Replicas {
     }
 
     /// Records whether the old primary may discard the writes that this server lacks (rule 14).
-    async fn record_superseded(&self, view: &ReplicaView) -> Outcome {
-        let Some(server) = &self.server else { return Ok(()) };
+    async fn record_superseded(&self, server: &Server, view: &ReplicaView, own: &Instance) -> Outcome {
         let mut branches = BTreeSet::new();
         if view.set.is_lossless_failover(view.me) && self.was_primary_safe.load(Ordering::Relaxed) {
-            let own = server.observe().await?;
-            if own.meets_assumptions {
-                branches.extend(own.tips.into_keys());
+            // A server that has just started has not been audited yet.
+            let is_audited = !own.settings.is_empty();
+            if own.meets_assumptions || (!is_audited && self.audit_settings(server, own).await.meets_assumptions()) {
+                branches.extend(own.tips.keys().cloned());
             }
         }
         server.mark_superseded(&branches)
@@ -175,7 +174,10 @@ impl Replicas {
             Decision::Promote if would_drop_writes && !may_drop_writes => {
                 self.wait("the server has not applied all the writes that it has received")
             }
-            Decision::Promote => Step::Promote(own.mode),
+            Decision::Promote => {
+                self.record_superseded(server, view, &own).await?;
+                Step::Promote(own.mode)
+            }
         })
     }
 

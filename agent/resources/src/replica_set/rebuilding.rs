@@ -21,21 +21,30 @@ pub(super) enum Method {
     Rewind,
     /// Copy the primary, and set the previous data aside.
     Copy,
+    /// The same for a server that could be rewound, but whose extra writes may have been confirmed.
+    CopyToKeepWrites,
     /// Delete the previous data, and then copy the primary.
     Discard,
 }
 
 impl Method {
     /// Chooses the cheapest method that destroys no confirmed write (rule 14).
-    pub fn choose(own: &Instance, primary: &Instance) -> Self {
-        let has_diverged = !primary.contains(own);
-        if has_diverged && primary.supersedes(own) { Self::Rewind } else { Self::Copy }
+    pub fn choose(own: &Instance, primary: &Instance, can_rewind: bool) -> Self {
+        if !can_rewind || primary.contains(own) {
+            Self::Copy
+        } else if primary.supersedes(own) {
+            Self::Rewind
+        } else {
+            Self::CopyToKeepWrites
+        }
     }
 
     pub fn describe(self, primary: &str) -> String {
         match self {
             Self::Rewind => format!("the replica is being rewound to follow {primary}, or copied if that fails"),
-            Self::Copy | Self::Discard => format!("the replica is being rebuilt from {primary}"),
+            Self::Copy | Self::CopyToKeepWrites | Self::Discard => {
+                format!("the replica is being rebuilt from {primary}")
+            }
         }
     }
 }
@@ -47,7 +56,7 @@ impl Replicas {
 
     /// This file makes the next agent repeat a requested rebuild that was interrupted.
     fn request_file(&self) -> PathBuf {
-        self.info.data_dir.join(format!("{}.rebuild", self.info.file_stem()))
+        self.info.lasting_file("rebuild")
     }
 
     pub(super) async fn remember_rebuild(&self) -> Outcome {
@@ -62,7 +71,7 @@ impl Replicas {
     /// This file names the branches of the primary that the server has followed last. Every promotion and
     /// restart of Redis changes them.
     fn followed_file(&self) -> PathBuf {
-        self.info.data_dir.join(format!("{}.followed", self.info.file_stem()))
+        self.info.lasting_file("followed")
     }
 
     pub(super) async fn has_followed(&self, primary: &Instance) -> bool {
@@ -103,12 +112,16 @@ impl Replicas {
         let name = self.name_of(node);
         let bytes = match self.request_copy(node, CopyRequest::Prepare { checkpoint: method == Method::Rewind }).await {
             Ok(CopyReply::Size(bytes)) => bytes,
-            Err(error) if method != Method::Copy => return Err(error),
+            Err(error) if matches!(method, Method::Rewind | Method::Discard) => return Err(error),
             // The primary's agent may be too old to answer. The copy still ends before the disk is full.
             _ => server.layout().await.size().await.unwrap_or(0),
         };
         server.stop_copying().await?;
-        if method == Method::Rewind && server.can_rewind() {
+        let mut text = format!("the replica was rebuilt from {name}");
+        if method == Method::CopyToKeepWrites {
+            text += ", because nothing proves that the writes which a rewind would undo were unconfirmed";
+        }
+        if method == Method::Rewind {
             match server.rewind(server).await {
                 Ok(unarchived) => {
                     let text =
@@ -117,7 +130,8 @@ impl Replicas {
                     return Ok(method);
                 }
                 Err(error) => {
-                    warn!(resource = self.info.name(), error, "cannot rewind the replica; copying the primary instead")
+                    warn!(resource = self.info.name(), error, "cannot rewind the replica; copying the primary instead");
+                    text += &format!(", because it could not be rewound ({error})");
                 }
             }
         }
@@ -125,7 +139,7 @@ impl Replicas {
         let source =
             Source { replicas: self.clone(), node, host, bytes, discards_data, stop_timeout: self.info.timeouts.stop };
         let previous = server.rebuild(server, &source).await?;
-        self.report_rebuild(format!("the replica was rebuilt from {name}"), "its previous data", previous);
+        self.report_rebuild(text, "its previous data", previous);
         Ok(Method::Copy)
     }
 
@@ -160,10 +174,10 @@ mod tests {
             ..Instance::default()
         };
         let method = |branch: &str, end| {
-            Method::choose(&Instance { tips: [(branch.to_owned(), end)].into(), ..Instance::default() }, &primary)
+            Method::choose(&Instance { tips: [(branch.to_owned(), end)].into(), ..Instance::default() }, &primary, true)
         };
         assert_eq!(method("replaced", 11), Method::Rewind);
         assert_eq!(method("replaced", 7), Method::Copy, "a rewind does not help a server that is too far behind");
-        assert_eq!(method("given up", 6), Method::Copy);
+        assert_eq!(method("given up", 6), Method::CopyToKeepWrites);
     }
 }

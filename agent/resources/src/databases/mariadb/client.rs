@@ -49,7 +49,7 @@ impl MariaDb {
     }
 
     pub(super) fn port(&self) -> &str {
-        self.spec.parameter("replication_port", "3306")
+        self.spec.database_port()
     }
 
     pub(super) fn socket(&self) -> String {

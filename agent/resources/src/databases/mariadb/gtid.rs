@@ -23,6 +23,11 @@ pub fn newest(all: &BTreeMap<String, u64>) -> BTreeMap<String, u64> {
     by_domain.into_values().collect()
 }
 
+/// Counts the transactions of all domains.
+pub fn total(newest: &BTreeMap<String, u64>) -> u64 {
+    newest.values().fold(0, |sum, sequence| sum.saturating_add(*sequence))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -39,7 +39,7 @@ pub(super) async fn settings(server: &PostgreSql, own: &Instance) -> Outcome<Aud
         columns = columns.join(", "),
     );
     let found = query_catalog(server, &query).await?;
-    let mut audit = judge(&found, own, server.has_managed_commits());
+    let mut audit = judge(&found, own, server.spec.has_managed_commits());
     differences::collect(server, &mut audit.settings).await;
     // A replica that does not follow gives the pause as its reason for not being ready.
     if own.is_following

@@ -30,7 +30,7 @@ impl PostgreSql {
     fn local_tool(&self, name: &str, database: &str, password: &str) -> Tool {
         self.tool(name, &[])
             .env("PGHOST", self.spec.parameter("pghost", self.spec.parameter("socketdir", "")))
-            .env("PGPORT", self.spec.parameter("pgport", "5432"))
+            .env("PGPORT", self.spec.database_port())
             .env("PGDATABASE", database)
             .env("PGAPPNAME", "baton")
             .password("PGPASSWORD", password)
@@ -107,7 +107,7 @@ impl PostgreSql {
         }
         let parameter = |name, default| self.spec.parameter(name, default);
         let host = parameter("master_ip", "");
-        let port = parameter("pgport", "5432");
+        let port = self.spec.database_port();
         let user = parameter("repuser", "postgres");
         // The resource agent puts the options between single quotes.
         Ok(format!("host={host} port={port} user={user} {}", parameter("primary_conninfo_opt", "").replace("''", "'")))

@@ -6,7 +6,7 @@ use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
 use super::PostgreSql;
-use crate::databases::{Outcome, Pause};
+use crate::databases::{Outcome, Pause, tools::Fields};
 
 /// The settings that must not be lower on a standby than on its primary, and their names in the
 /// control file.
@@ -34,8 +34,7 @@ pub(super) struct Limit {
 }
 
 impl PostgreSql {
-    pub(super) async fn lowered_limits(&self) -> Outcome<Vec<Limit>> {
-        let control = self.control_data().await?;
+    pub(super) async fn lowered_limits(&self, control: &Fields) -> Outcome<Vec<Limit>> {
         // Clients wait for this while a primary restarts.
         let values = try_join_all(LIMITS.map(|(name, _)| self.configured(name))).await?;
         let mut lowered = Vec::new();

@@ -41,7 +41,7 @@ const CAN_REWIND: &str =
 impl PostgreSql {
     /// This directory exists from the start of a rewind until the data is usable again.
     pub(super) fn saved_settings(&self) -> PathBuf {
-        self.info.data_dir.join(format!("{}.rewinding", self.info.file_stem()))
+        self.info.lasting_file("rewinding")
     }
 
     /// Fails with the reason why `pg_rewind` would not work.

@@ -34,7 +34,7 @@ impl PostgreSql {
         let control = self.control_data().await?;
         let mut options = self.spec.parameter(self.options_parameter(), "").to_owned();
         // The configuration may include files that the resource agent has yet to create.
-        for Limit { name, on_primary, .. } in self.lowered_limits().await.unwrap_or_default() {
+        for Limit { name, on_primary, .. } in self.lowered_limits(&control).await.unwrap_or_default() {
             options += &format!(" -c {name}={on_primary}");
         }
         if !self.is_paf {

@@ -27,6 +27,11 @@ pub fn read(dir: &Path, system: &str, segment_bytes: u64, applied: u64) -> io::R
     }
     let forks =
         if timeline == 1 { String::new() } else { fs::read_to_string(dir.join(format!("{timeline:08X}.history")))? };
+    Ok(Instance { oldest, ..describe(system, timeline, &forks, applied) })
+}
+
+/// `forks` is the history file of the timeline.
+pub fn describe(system: &str, timeline: u64, forks: &str, applied: u64) -> Instance {
     // Two servers can choose the same number for different timelines, so the name includes the start.
     let mut history = BTreeMap::new();
     let mut start = 0;
@@ -38,7 +43,7 @@ pub fn read(dir: &Path, system: &str, segment_bytes: u64, applied: u64) -> io::R
     }
     let tips = BTreeMap::from([(format!("{system}/{timeline}@{start}"), applied)]);
     history.extend(tips.clone());
-    Ok(Instance { received: applied, applied, oldest, history, tips, ..Instance::default() })
+    Instance { received: applied, applied, history, tips, ..Instance::default() }
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 use async_trait::async_trait;
 use baton_host::secrets;
 use tokio::{
-    io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
+    io::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader},
     net::UnixStream,
 };
 
@@ -57,31 +57,43 @@ impl Connection for Client {
     async fn execute(&mut self, command: &str) -> Result<String, QueryError> {
         // A server that has no connection left sends its reason, and closes the socket.
         self.0.write_all(format!("{command}\r\n").as_bytes()).await.ok();
-        let mut input = (&mut self.0).take(OUTPUT_BYTES_MAX);
-        let mut values = Vec::new();
-        let mut error = None;
-        let mut missing: u64 = 1;
-        while missing > 0 {
-            missing -= 1;
-            let mut line = String::new();
-            input.read_line(&mut line).await?;
-            match line.trim_end().split_at_checked(1) {
-                Some(("*", count)) => missing = missing.saturating_add(count.parse().unwrap_or(0)),
-                Some(("$", "-1")) => values.push(String::new()),
-                Some(("$", length)) => {
-                    let mut value = Vec::new();
-                    (&mut input).take(length.parse().unwrap_or(0)).read_to_end(&mut value).await?;
-                    input.read_exact(&mut [0; 2]).await?;
-                    values.push(String::from_utf8_lossy(&value).into_owned());
-                }
-                Some(("+" | ":", value)) => values.push(value.to_owned()),
-                Some(("-", text)) => error = Some(format!("Redis responded with {}", secrets::quote_output(text))),
-                _ => return Err(QueryError::Disconnected("Redis has closed the connection".to_owned())),
-            }
-        }
-        match error {
-            Some(error) => Err(QueryError::Statement(error)),
-            None => Ok(values.join("\n")),
-        }
+        read_reply(&mut self.0).await
     }
 }
+
+async fn read_reply(stream: impl AsyncBufRead + Unpin) -> Result<String, QueryError> {
+    let mut input = stream.take(OUTPUT_BYTES_MAX);
+    let mut values = Vec::new();
+    let mut error = None;
+    let mut missing: u64 = 1;
+    while missing > 0 {
+        missing -= 1;
+        let mut line = String::new();
+        input.read_line(&mut line).await?;
+        match line.trim_end().split_at_checked(1) {
+            Some(("*", count)) => missing = missing.saturating_add(count.parse().unwrap_or(0)),
+            Some(("$", "-1")) => values.push(String::new()),
+            Some(("$", length)) => {
+                let mut value = Vec::new();
+                (&mut input).take(length.parse().unwrap_or(0)).read_to_end(&mut value).await?;
+                input.read_exact(&mut [0; 2]).await?;
+                values.push(String::from_utf8_lossy(&value).into_owned());
+            }
+            Some(("+" | ":", value)) => values.push(value.to_owned()),
+            Some(("-", text)) => error = Some(format!("Redis responded with {}", secrets::quote_output(text))),
+            _ => return Err(QueryError::Disconnected("Redis has closed the connection".to_owned())),
+        }
+    }
+    match error {
+        Some(error) => Err(QueryError::Statement(error)),
+        None => Ok(values.join("\n")),
+    }
+}
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("redis", |bytes| {
+    if let Some(Ok(reply)) = futures::FutureExt::now_or_never(read_reply(bytes)) {
+        super::parse(&reply).ok();
+    }
+    super::parse(&baton_parsers::text(bytes)).ok();
+});

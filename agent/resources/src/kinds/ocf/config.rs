@@ -1,6 +1,9 @@
 //! `kind = "ocf"`: anything that an OCF resource agent runs.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+};
 
 use baton_types::ids::{MILLISECOND, Nanos};
 use serde::Serialize;
@@ -120,6 +123,20 @@ impl Ocf {
         }
     }
 
+    /// Returns the port from which a database's replicas read.
+    pub(crate) fn database_port(&self) -> &str {
+        match self.agent.as_str() {
+            "mysql" => self.parameter("replication_port", "3306"),
+            "redis" => self.parameter("port", "6379"),
+            _ => self.parameter("pgport", "5432"),
+        }
+    }
+
+    /// Whether PostgreSQL's synchronous commits are turned on and off as replicas come and go.
+    pub(crate) fn has_managed_commits(&self) -> bool {
+        self.parameter("rep_mode", "") == "sync"
+    }
+
     /// Whether this is a stock agent for a replicated database. See [`crate::databases`].
     pub fn may_be_database(&self) -> bool {
         self.replicas
@@ -226,6 +243,10 @@ impl Kind for Ocf {
 
     fn requirements(&self) -> Vec<Requirement> {
         vec![Requirement::Executable(self.path())]
+    }
+
+    fn replication_ports(&self) -> BTreeSet<u16> {
+        self.database_port().parse().ok().filter(|_| self.may_be_database()).into_iter().collect()
     }
 
     fn validate(config: &Config) -> (Vec<String>, Vec<String>) {

@@ -11,7 +11,7 @@ use baton_types::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
-use super::{Ocf, roles};
+use super::{Code, Ocf, actions::Extras, roles};
 use crate::{
     Departure, Health, Operation, ResourceError, Switchover, Work,
     databases::{Outcome, Server, Start, audit::Finding, session::QueryError},
@@ -106,9 +106,12 @@ impl Managed {
         }
         let start = self.server.begin_start().await.map_err(|cause| self.start_error(ocf, operation, cause))?;
         let Start::ByAgent(parameters) = start else { return Ok(()) };
-        ocf.start_parameters = parameters;
+        let extras = Extras { parameters: &parameters, ..Extras::default() };
         tokio::select! {
-            result = ocf.require_success(operation, "start", until) => result,
+            result = ocf.run_action_with(operation, "start", Duration::ZERO, until, extras) => match result? {
+                (Code::Success, _) => Ok(()),
+                (code, outcome) => Err(ocf.action_error(operation, "start", code, &outcome)),
+            },
             // The `pgsql` agent would wait for a dead server until the timeout.
             () = self.exited_early() => Ok(()),
         }

@@ -4,6 +4,7 @@
 
 pub mod config;
 
+mod actions;
 mod check;
 mod codes;
 mod database;
@@ -23,9 +24,9 @@ use tracing::warn;
 
 use self::config::OcfRole;
 use self::{
+    actions::action_deadline,
     codes::{Code, reason},
-    environment::{Invocation, RSCTMP_DIR, variables},
-    instances::Notification,
+    environment::RSCTMP_DIR,
     metadata::{MetaData, MetaDataError},
     peers::{AttributeStore, Peers},
 };
@@ -38,10 +39,6 @@ use crate::{
 use baton_host::{secrets, tasks::spawn_blocking};
 use baton_replication::{Durability, ReplicaSet};
 use baton_types::ids::{Epoch, VoterId};
-
-/// An action is killed this long before the operation's timeout, so that the error can name the
-/// action.
-const MARGIN: Duration = Duration::from_millis(500);
 
 /// The default `monitor_interval` of a replicated database, whose replicas rejoin at that pace.
 const DATABASE_INTERVAL: Duration = Duration::from_secs(2);
@@ -80,8 +77,6 @@ pub struct Ocf {
     inspector: Option<Task<()>>,
     /// Shows that the primary refuses new connections.
     login_warning: Option<Published>,
-    /// The parameters that replace the configured ones in the `start` action.
-    start_parameters: Vec<(&'static str, String)>,
     /// Whether the next start on the owner must stop the instance first.
     is_restart_due: bool,
     /// The replica set before a promotion that has not completed.
@@ -116,7 +111,6 @@ impl Ocf {
             follower: Follower::default(),
             inspector: None,
             login_warning: None,
-            start_parameters: Vec::new(),
             is_restart_due: false,
             before_promotion: None,
             handed_to: None,
@@ -170,87 +164,6 @@ impl Ocf {
 
     fn failed(&self, operation: Operation, cause: String, remedy: impl Into<String>) -> ResourceError {
         self.common.failed(operation, self.spec.full_name(), cause, remedy)
-    }
-
-    async fn run_action(
-        &self,
-        operation: Operation,
-        action: &'static str,
-        interval: Duration,
-        until: Instant,
-    ) -> Result<(Code, CommandResult), ResourceError> {
-        self.run_action_with(operation, action, interval, until, None).await
-    }
-
-    /// Runs an action, with the variables of a notification if one is given.
-    async fn run_action_with(
-        &self,
-        operation: Operation,
-        action: &'static str,
-        interval: Duration,
-        until: Instant,
-        notification: Option<Notification<'_>>,
-    ) -> Result<(Code, CommandResult), ResourceError> {
-        let timeout = self.common.timeouts.of(operation);
-        let path = self.spec.path().display().to_string();
-        let notify = instances::notifies(self);
-        let passive = operation == Operation::StartStandby;
-        let mut environment =
-            variables(&self.common, &self.spec, Invocation { action, interval, timeout, notify, passive });
-        if notify {
-            environment.extend(instances::notify_variables(self, action, notification));
-        }
-        if action == "start" {
-            environment.extend(
-                self.start_parameters.iter().map(|(name, value)| (format!("OCF_RESKEY_{name}"), value.clone())),
-            );
-        }
-        let called = timeout_at(until, self.caller.call(vec![path, action.to_owned()], environment)).await;
-        match called {
-            Ok(Ok(outcome)) => Ok((Code::of(outcome.ended), outcome)),
-            Ok(Err(e)) => {
-                let remedy = "install the package that provides it (resource-agents), or correct `agent`";
-                Err(self.failed(operation, format!("cannot run `{action}` ({e})"), remedy))
-            }
-            Err(_) => {
-                let cause = format!(
-                    "`{action}` timed out after {timeout:?} and was killed with its child processes (output in {})",
-                    self.caller.output().display()
-                );
-                Err(self.failed(operation, cause, "find out what is blocking it, or increase the timeout"))
-            }
-        }
-    }
-
-    /// Builds the error for an action that returned an unexpected code.
-    fn action_error(&self, operation: Operation, action: &str, code: Code, outcome: &CommandResult) -> ResourceError {
-        let (meaning, remedy) = code.describe();
-        let output = outcome.output.as_deref().unwrap_or_default();
-        let cause = match reason(output) {
-            Some(reason) => format!("`{action}` returned {meaning}, reason {}", secrets::quote_output(reason)),
-            None if output.is_empty() => format!("`{action}` returned {meaning}, no output"),
-            None => format!("`{action}` returned {meaning}, output {}", secrets::quote_output(output)),
-        };
-        self.failed(operation, cause, format!("{remedy} ({})", self.caller.output().display()))
-    }
-
-    async fn require_success(
-        &self,
-        operation: Operation,
-        action: &'static str,
-        until: Instant,
-    ) -> Result<(), ResourceError> {
-        match self.run_action(operation, action, Duration::ZERO, until).await? {
-            (Code::Success, _) => Ok(()),
-            (code, outcome) => Err(self.action_error(operation, action, code, &outcome)),
-        }
-    }
-
-    async fn probe_code(&self, operation: Operation, until: Instant) -> Result<(Code, CommandResult), ResourceError> {
-        // A monitor without an interval is a probe. Agents treat that as the cluster's first check,
-        // and some reset their scores.
-        let interval = if self.joined { self.common.monitor_interval.unwrap_or_default() } else { Duration::ZERO };
-        self.run_action(operation, "monitor", interval, until).await
     }
 
     async fn start_resource(&mut self, epoch: Epoch) -> Result<(), ResourceError> {
@@ -422,12 +335,6 @@ impl Ocf {
             }
         }
     }
-}
-
-/// Returns the deadline of an operation's actions, which is [`MARGIN`] or a tenth before its
-/// timeout.
-fn action_deadline(timeout: Duration) -> Instant {
-    Instant::now() + timeout.saturating_sub(MARGIN.min(timeout / 10))
 }
 
 impl Resource for Ocf {
