@@ -5,7 +5,7 @@
 //! other members take no part, so only their TCP port is tested.
 
 use std::{
-    io::ErrorKind,
+    io::{self, ErrorKind},
     net::{IpAddr, SocketAddr},
     thread,
     time::{Duration, Instant},
@@ -109,8 +109,7 @@ impl PortTest {
 
 impl OpenLink {
     fn connects(&self) -> bool {
-        let socket = bind(SocketAddr::new(self.ends.own.ip(), 0));
-        socket.is_some_and(|socket| socket.connect_timeout(&self.ends.other.into(), TIMEOUT).is_ok())
+        connect(self.ends).is_some_and(|result| result.is_ok())
     }
 
     fn receives_datagrams(&self) -> bool {
@@ -137,15 +136,17 @@ impl OpenLink {
 /// Returns the links on which a connection is neither accepted nor refused. A link is left out if its address does
 /// not exist yet.
 pub fn unanswered(links: &[Ends]) -> Vec<Ends> {
-    let is_unanswered = |ends: Ends| {
-        let Some(socket) = bind(SocketAddr::new(ends.own.ip(), 0)) else { return false };
-        let result = socket.connect_timeout(&ends.other.into(), TIMEOUT);
-        result.is_err_and(|error| error.kind() != ErrorKind::ConnectionRefused)
-    };
+    let is_unanswered =
+        |ends: Ends| matches!(connect(ends), Some(Err(error)) if error.kind() != ErrorKind::ConnectionRefused);
     thread::scope(|scope| {
         let tests: Vec<_> = links.iter().map(|ends| (*ends, scope.spawn(move || is_unanswered(*ends)))).collect();
         tests.into_iter().filter_map(|(ends, test)| test.join().unwrap_or(false).then_some(ends)).collect()
     })
+}
+
+/// Returns `None` if this machine's address does not exist.
+fn connect(ends: Ends) -> Option<io::Result<()>> {
+    Some(bind(SocketAddr::new(ends.own.ip(), 0))?.connect_timeout(&ends.other.into(), TIMEOUT))
 }
 
 fn bind(address: SocketAddr) -> Option<Socket> {

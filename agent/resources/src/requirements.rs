@@ -13,6 +13,7 @@ use crate::{Kind, check::tls, fencing::device::metadata, kinds, systemd::SYSTEMC
 use baton_config::{AlertReceiver, Config, Fence, Group, Mail};
 use baton_host::process::{self, Account};
 use baton_netlink::{RequestSocket, link};
+use baton_types::ids::VoterId;
 
 /// The kernel reads this many bytes of a script's first line.
 const SHEBANG_BYTES: u64 = 256;
@@ -92,6 +93,20 @@ pub fn command_problem(command: &str) -> Option<String> {
     }
     let is_found = process::PATH.split(':').any(|dir| cannot_run(&Path::new(dir).join(command)).is_none());
     (!is_found).then(|| format!("{command} is not installed; install it, or correct the name"))
+}
+
+/// Returns the TCP ports on which this node's resources replicate, each with the resource and the other node.
+pub fn replication_ports(config: &Config) -> Vec<(String, VoterId, u16)> {
+    let mut found = Vec::new();
+    for group in config.as_written().groups.values().filter(|group| group.nodes.contains(&config.this.id)) {
+        for resource in &group.resources {
+            for port in kinds::lookup(&resource.kind).map(Kind::replication_ports).unwrap_or_default() {
+                let others = group.nodes.iter().filter(|node| **node != config.this.id);
+                found.extend(others.map(|node| (format!("{}/{}", group.id, resource.name), *node, port)));
+            }
+        }
+    }
+    found
 }
 
 fn local_groups(config: &Config) -> impl Iterator<Item = &Group> {

@@ -110,7 +110,7 @@ fn a_trial_powers_no_node_off() -> Result<()> {
 }
 
 #[test]
-fn join_warns_of_a_third_member_whose_port_is_blocked() -> Result<()> {
+fn join_warns_of_the_blocked_ports_of_a_third_member_and_of_a_database() -> Result<()> {
     let site = Site::with_arbiter("third")?;
     site.start_keepalived(&instance("web", 51, "192.0.2.10/24", ""))?;
     let rules = "table ip blocked { chain input { type filter hook input priority 0; tcp dport 7420 drop; }; }";
@@ -118,8 +118,15 @@ fn join_warns_of_a_third_member_whose_port_is_blocked() -> Result<()> {
     site.run("lb1", "cp /etc/keepalived/keepalived.conf lb1.conf; sed s/150/100/ lb1.conf >lb2.conf")?;
     let page = baton_lab::manual_page::Page::commands(include_str!("../../../docs/how-to/migrate-from-keepalived.md"));
     site.run("lb1", &{ page }.take("baton import")?)?;
+    block(&site, "lb1", "tcp dport 6379")?;
+    let database = "[[group]]\nname = \"cache\"\n[[group.resource]]\nname = \"redis\"\nkind = \"ocf\"\n\
+                    agent = \"ocf:heartbeat:redis\"\nrole = \"promoted\"\nreplicas = true\n";
+    site.run("lb1", &format!("printf '{database}' >>/etc/baton/baton.toml"))?;
     site.run("lb1", "baton cluster init </dev/null >/run/init.log 2>&1 &")?;
     let printed = site.await_output("lb1", "cat /run/init.log", "The firewalls")?;
     let join = printed.lines().find(|line| line.contains("baton cluster join")).unwrap_or_default();
-    site.expect("lb2", join, 0, "does not answer on TCP port 7420")
+    let printed = site.run("lb2", &format!("{join} 2>&1"))?;
+    ensure!(printed.contains("does not answer on TCP port 7420"), printed);
+    ensure!(printed.contains("lb1 does not answer on TCP port 6379, on which cache/redis replicates"), printed);
+    Ok(())
 }

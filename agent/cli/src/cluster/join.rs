@@ -100,11 +100,7 @@ pub(crate) fn run(args: &Args, file: &Path) -> Result<Exit, CliError> {
 fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<(), CliError> {
     let inviter = config.peers().find(|peer| peer.links.iter().any(|link| token.addresses.contains(&link.address)));
     let Some((me, inviter)) = config.me().zip(inviter) else { return Ok(()) };
-    let links_to = |peer: &Voter| {
-        let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(peer));
-        ends.map(|(own, other)| Ends { own, other })
-    };
-    let links = guest.test_ports(links_to(inviter))?;
+    let links = guest.test_ports(links_between(config, me, inviter))?;
     let port = config.shared.port;
     let next = format!(
         "allow TCP and UDP port {port} in both directions in the firewalls of {} and {}",
@@ -119,8 +115,10 @@ fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<
     for blocked in links.concat() {
         eprintln!("warning: {blocked}, so that link will not work; {next}");
     }
-    let others: Vec<Ends> = config.peers().filter(|peer| peer.id != inviter.id).flat_map(links_to).collect();
-    for Ends { own, other } in ports::unanswered(&others) {
+    let others: Vec<Ends> =
+        config.peers().filter(|peer| peer.id != inviter.id).flat_map(|peer| links_between(config, me, peer)).collect();
+    let silent = ports::unanswered(&others);
+    for Ends { own, other } in &silent {
         eprintln!(
             "warning: {} does not answer on TCP port {port} from {}; if that machine is running, allow TCP and UDP \
              port {port} in its firewall",
@@ -128,5 +126,23 @@ fn test_ports(guest: &mut JoinClient, config: &Config, token: &Token) -> Result<
             own.ip()
         );
     }
+    for (resource, node, port) in baton_resources::requirements::replication_ports(config) {
+        let Some(peer) = config.shared.voters.get(&node) else { continue };
+        let mut links = links_between(config, me, peer);
+        links.retain(|ends| !silent.contains(ends));
+        links.iter_mut().for_each(|ends| ends.other.set_port(port));
+        if !links.is_empty() && ports::unanswered(&links) == links {
+            eprintln!(
+                "warning: {} does not answer on TCP port {port}, on which {resource} replicates; allow that port in its \
+                 firewall, unless the replication uses another network than the backplane",
+                peer.name
+            );
+        }
+    }
     Ok(())
+}
+
+fn links_between(config: &Config, me: &Voter, peer: &Voter) -> Vec<Ends> {
+    let ends = config.shared.endpoints(me).into_iter().zip(config.shared.endpoints(peer));
+    ends.map(|(own, other)| Ends { own, other }).collect()
 }

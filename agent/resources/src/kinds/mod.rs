@@ -130,6 +130,11 @@ pub trait Kind {
         None
     }
 
+    /// Returns the TCP ports on which the resource's nodes connect to each other. This may block.
+    fn replication_ports(&self) -> BTreeSet<u16> {
+        BTreeSet::new()
+    }
+
     /// Checks the kind's settings against the software on this machine. Returns the errors and the
     /// warnings.
     fn validate(_config: &Config) -> (Vec<String>, Vec<String>)

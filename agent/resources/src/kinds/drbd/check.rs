@@ -1,7 +1,7 @@
 //! Validates DRBD's configuration, as `drbdadm dump-xml` prints it, for groups that use DRBD as
 //! their fence.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, path::Path, time::Duration};
 
 use roxmltree::{Document, Node};
 
@@ -47,14 +47,28 @@ fn dump_config() -> Result<String, String> {
     if done.success { Ok(done.output) } else { Err(format!("`{DRBDADM} dump-xml` failed: {}", done.output.trim())) }
 }
 
+/// The output may also contain warnings.
+fn parse(dump: &str) -> Option<Document<'_>> {
+    const END: &str = "</config>";
+    Document::parse(dump.get(dump.find("<config")?..dump.rfind(END)? + END.len())?).ok()
+}
+
+/// Returns the TCP ports of a resource. [`validate_local`] reports a configuration that cannot be read.
+pub fn ports(name: &str) -> BTreeSet<u16> {
+    ports_in(&dump_config().unwrap_or_default(), name)
+}
+
+fn ports_in(dump: &str, name: &str) -> BTreeSet<u16> {
+    let Some(document) = parse(dump) else { return BTreeSet::new() };
+    let resources = document.descendants().filter(|n| n.has_tag_name("resource") && n.attribute("name") == Some(name));
+    let addresses = resources.flat_map(|resource| resource.descendants()).filter(|n| n.has_tag_name("address"));
+    addresses.filter_map(|address| address.attribute("port")?.parse().ok()).collect()
+}
+
 /// Returns the errors and the warnings for the named resource. `nodes` has the backplane addresses
 /// of each node of its group.
 fn findings(dump: &str, name: &str, nodes: &[Vec<IpAddr>]) -> (Vec<String>, Vec<String>) {
-    // The output may also contain warnings.
-    let body = dump.find("<config").and_then(|at| dump.get(at..)).unwrap_or_default();
-    let end = "</config>";
-    let body = body.rfind(end).and_then(|at| body.get(..at + end.len())).unwrap_or_default();
-    let Ok(document) = Document::parse(body) else {
+    let Some(document) = parse(dump) else {
         return (vec!["cannot parse the output of `drbdadm dump-xml`; check the DRBD version".to_owned()], Vec::new());
     };
     let tagged = |tag: &'static str| document.root_element().children().filter(move |n| n.has_tag_name(tag));
@@ -185,6 +199,12 @@ mod tests {
         assert_eq!(config_errors(&dump(handlers, disk), "r0"), Vec::<String>::new());
         assert_eq!(config_errors(&dump("", &format!("{handlers}{disk}")), "r0"), Vec::<String>::new());
         assert!(config_errors(&dump(handlers, disk), "r1")[0].contains("resource \"r1\" is not configured"));
+    }
+
+    #[test]
+    fn the_ports_are_those_of_the_named_resource() {
+        let dump = dump("", "<host name=\"b\"><address family=\"ipv4\" port=\"7789\">10.0.0.2</address></host>");
+        assert_eq!((ports_in(&dump, "r0"), ports_in(&dump, "r1")), ([7789].into(), [].into()));
     }
 
     #[test]

@@ -52,6 +52,10 @@ impl Kind for Drbd {
         vec![Requirement::Executable(super::DRBDADM.into())]
     }
 
+    fn replication_ports(&self) -> std::collections::BTreeSet<u16> {
+        super::check::ports(&self.resource)
+    }
+
     fn validate(config: &Config) -> (Vec<String>, Vec<String>) {
         super::check::validate_local(config)
     }
