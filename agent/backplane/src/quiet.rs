@@ -80,6 +80,16 @@ fn source(heartbeats: SocketAddr) -> SocketAddr {
     SocketAddr::new(heartbeats.ip(), heartbeats.port().checked_add(1).unwrap_or(u16::MAX - 1))
 }
 
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("quiet_datagram", |bytes| {
+    let Ok(mut sockets) = QuietSockets::new(VoterId(2), &[[1; 32], [2; 32]]) else { return };
+    sockets.open(VoterId(1), bytes);
+    // Repeat it as if the sender had the key.
+    let mut message = bytes.to_vec();
+    sockets.cipher.seal(&mut message);
+    sockets.open(VoterId(1), &[&Kind::Quiet.header()[..], &message].concat());
+});
+
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, Instant};

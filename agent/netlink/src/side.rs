@@ -90,8 +90,7 @@ impl SideSocket {
     pub fn receive(&self) -> Option<(IpAddr, Vec<u8>)> {
         let mut packet = [0; PACKET_BYTES_MAX];
         let (length, from) = self.socket.recv_from(&mut packet).ok()?;
-        let payload = packet.get(udp_offset(self.local) + UdpHeader::LEN..length)?;
-        Some((from.ip(), payload.strip_prefix(&self.kind.header())?.to_vec()))
+        Some((from.ip(), body_of(packet.get(..length)?, self.local, self.kind)?.to_vec()))
     }
 }
 
@@ -100,6 +99,18 @@ impl AsFd for SideSocket {
         self.socket.as_fd()
     }
 }
+
+fn body_of(packet: &[u8], local: SocketAddr, kind: Kind) -> Option<&[u8]> {
+    packet.get(udp_offset(local) + UdpHeader::LEN..)?.strip_prefix(&kind.header())
+}
+
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("side_datagram", |bytes| {
+    for local in [IpAddr::from([0; 4]), IpAddr::from([0; 16])] {
+        body_of(bytes, SocketAddr::new(local, 0), Kind::AddressNotice);
+    }
+    crate::beacon::BeaconFrame::parse(bytes);
+});
 
 /// A raw socket receives the IPv4 header, but not the IPv6 header. Members send no IP options.
 const fn udp_offset(local: SocketAddr) -> usize {

@@ -209,6 +209,15 @@ fn parse_frr(response: &str) -> io::Result<Vec<BgpSession>> {
     Ok(sessions.into_values().collect())
 }
 
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("bgp_sessions", |bytes| {
+    is_bird_response_complete(bytes);
+    let text = baton_parsers::text(bytes);
+    for sessions in [parse_bird(&text), parse_frr(&text).unwrap_or_default()] {
+        check_exports(&sessions, [true, true], true).ok();
+    }
+});
+
 #[cfg(test)]
 mod tests {
     use super::*;

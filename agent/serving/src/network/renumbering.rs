@@ -60,6 +60,14 @@ struct Notice {
     current: IpAddr,
 }
 
+#[cfg(any(test, fuzzing))]
+baton_parsers::parser!("signed_notice", |bytes| {
+    Signer::new(Kind::AddressNotice, [[1; 32]]).verify(bytes);
+    // A sender that has the key can sign anything.
+    serde_json::from_slice::<Notice>(bytes).ok();
+    bytes.first_chunk().copied().map(baton_cluster::pair::Beacon::decode);
+});
+
 /// Starts the thread, which runs until the agent exits.
 pub fn start(parts: &Parts, own: OwnLinks) -> io::Result<()> {
     let mut worker = Worker {
@@ -222,8 +230,8 @@ impl Worker {
         }
         // A member that is silent anyway corrects a replayed notice when it returns.
         let row = self.tables.peer(member);
-        let is_recent =
-            notice.incarnation == row.incarnation.load() && row.stamp.load() < notice.sent_at + NOTICE_LIFETIME;
+        let is_recent = notice.incarnation == row.incarnation.load()
+            && row.stamp.load() < notice.sent_at.saturating_add(NOTICE_LIFETIME);
         if is_recent || !(0..LINKS_MAX).any(|link| self.heartbeats.is_link_up(member, link)) {
             warn!(member = %member.name(), from = %before, to = %current, "the backplane address of a member has changed");
             address_book::set(member, configured, current);
