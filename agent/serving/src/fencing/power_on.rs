@@ -47,8 +47,9 @@ impl PowerOn {
 
     /// Runs until the agent exits.
     pub async fn run(mut self) {
-        while !self.config.shared.fence_devices.is_empty() {
-            self.update_kept_off().await;
+        // The markers may have outlasted the last fence device.
+        self.update_kept_off().await;
+        while !self.config.shared.fence_devices.is_empty() || self.power.kept_off.mask() != 0 {
             let due = self.power.pending_power_on.clone();
             let due = workers::blocking(move || due.list()).await;
             self.retries.retain(|node, _| due.contains(node));
@@ -60,6 +61,7 @@ impl PowerOn {
                 () = workers::tick() => {}
                 () = self.power.pending_power_on.added() => {}
             }
+            self.update_kept_off().await;
         }
         std::future::pending().await
     }
