@@ -97,29 +97,32 @@ pub(super) fn run(
     file: Option<&std::path::Path>,
     connect: impl Fn() -> Result<Client, CliError>,
 ) -> Result<Exit, CliError> {
-    // An agent without any of its addresses cannot start, so this command must work without one.
-    if let Action::Renumber { member } = &args.action {
-        return renumber::run(member, file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), connect);
-    }
-    let mut client = connect()?;
-    // An older agent has no session, and no admin key either.
-    if !matches!(args.action, Action::List)
-        && let Ok(session) = Session::open(client.reconnect()?)
-    {
-        session.check_admin()?;
-    }
+    let connect_as_admin = || {
+        let client = connect()?;
+        // An older agent has no session, and no admin key either.
+        if let Ok(session) = Session::open(client.reconnect()?) {
+            session.check_admin()?;
+        }
+        Ok::<_, CliError>(client)
+    };
     match &args.action {
-        Action::Renumber { .. } => {}
-        Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&client.status()?))?,
+        // An agent without any of its addresses cannot start, so this command must work without one.
+        Action::Renumber { member } => {
+            return renumber::run(member, file.unwrap_or(baton_config::CONFIG_FILE.as_ref()), &connect);
+        }
+        Action::List => write!(io::stdout().lock(), "{}", table::voter_list(&connect()?.status()?))?,
         Action::Add { voter, arbiter, invite } if voter.contains('=') => {
             let (machine, role) =
                 (voter.parse().map_err(CliError::Usage)?, if *arbiter { Role::Arbiter } else { Role::Node });
-            machines::add(&mut Session::open(client)?, &machine, role, invite)?;
+            machines::add(&mut Session::open(connect_as_admin()?)?, &machine, role, invite)?;
         }
-        Action::Add { voter, .. } => set_voting(&mut client, voter, true)?,
-        Action::Remove { voter, keep_config } => remove(client, voter, *keep_config, file)?,
-        Action::Replace { old, new: None, invite } => machines::reinstall(&mut Session::open(client)?, old, invite)?,
+        Action::Add { voter, .. } => set_voting(&mut connect_as_admin()?, voter, true)?,
+        Action::Remove { voter, keep_config } => remove(connect_as_admin()?, voter, *keep_config, file)?,
+        Action::Replace { old, new: None, invite } => {
+            machines::reinstall(&mut Session::open(connect_as_admin()?)?, old, invite)?
+        }
         Action::Replace { old, new: Some(new), .. } => {
+            let mut client = connect_as_admin()?;
             check_replacement(&client.status()?, old, new)?;
             if !is_voting(&client.status()?, new) {
                 set_voting(&mut client, new, true)?;

@@ -100,7 +100,8 @@ impl Capabilities {
         table
     }
 
-    fn try_programs(&mut self, config: Option<&Config>) {
+    /// Loads the programs, without attaching them.
+    pub fn try_programs(&mut self, config: Option<&Config>) {
         if self.has(Capability::Bpf) {
             let interfaces = config.and_then(|config| Interfaces::find(config).ok());
             let bpffs = config.map_or(Path::new("/sys/fs/bpf"), |config| &config.this.bpffs);
@@ -168,6 +169,11 @@ impl Capabilities {
                 self.attempt(Capability::Nftables, nftables::rehearse);
             }
         }
+    }
+
+    /// Whether the member serves nothing without a gate.
+    pub fn needs_gate(&self) -> bool {
+        self.needs_gate
     }
 
     pub fn has(&self, capability: Capability) -> bool {

@@ -178,9 +178,10 @@ mod tests {
         assert_eq!(plan(&mut node, A).unwrap().breaks, Some(Obstacle { why: CANNOT_STEER, permanent: false }));
         node.datapath.forwarding.insert(B, Forwarding::Filtered);
         let refused = plan(&mut node, A).unwrap().ensure_lossless("web: ").unwrap_err().message;
-        assert!(
-            refused.starts_with("web: open connections would break: forwarded packets") && refused.contains("--force"),
-            "{refused}"
+        assert_eq!(
+            refused,
+            "web: open connections would break: forwarded packets pass neither a backplane link nor the tunnel between \
+             the nodes; add --force to move the group anyway"
         );
 
         enable_steering(&mut node, B);

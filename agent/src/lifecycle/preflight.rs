@@ -136,11 +136,12 @@ fn check_kernel(config: &Config, interfaces: &Interfaces) -> Vec<String> {
     for ip in links {
         errors.extend(heartbeat::bind(SocketAddr::new(ip, config.shared.port)).err().map(|error| causes(&error)));
     }
-    let needs_gate = config.me().is_some_and(|me| me.role == Role::Node) && !config.this.unenforced_lease;
-    let capabilities =
-        if needs_gate { Capabilities::try_all(Some(config)) } else { Capabilities::try_quickly(Some(config)) };
+    let mut capabilities = Capabilities::try_quickly(Some(config));
+    if capabilities.needs_gate() {
+        capabilities.try_programs(Some(config));
+    }
     errors.extend(capabilities.ensure_sufficient().err());
-    if needs_gate {
+    if capabilities.needs_gate() {
         errors.extend(baton_kernel::validate(&interfaces.client_interfaces).err().map(|error| causes(&error)));
         // A running node that has published no table has an earlier version, which needs BPF.
         let has_bpf = Capabilities::published(config).is_none_or(|it| it.has(Capability::Bpf));

@@ -76,7 +76,7 @@ fn mailbox(text: &str) -> Result<Mailbox> {
 
 /// Strict servers accept only a full host name or an address (RFC 5321, section 2.3.5).
 fn hello_name(mail: &Mail) -> ClientId {
-    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = baton_host::name();
     let hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
     if let Some(name) = mail.hello_name.clone().or_else(|| full_name(&host, &hosts)) {
         return ClientId::Domain(name);

@@ -6,6 +6,7 @@ use std::{
 };
 
 use super::*;
+use crate::histogram::Log2Histogram;
 use crate::{
     record::PhaseName,
     run::{GroupRun, ResourceState, RunState},
