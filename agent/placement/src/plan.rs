@@ -9,7 +9,7 @@ use super::{
     Ineligibility,
     input::{Amount, NodeCapacity, PinReason, PlanInput},
     relations::Relations,
-    working_plan::WorkingPlan,
+    working_plan::{Exclusions, WorkingPlan},
 };
 use crate::ids::{GroupId, VoterId};
 
@@ -152,13 +152,17 @@ pub enum Wait {
 }
 
 /// Computes a plan. The result is deterministic. Planning again after all steps yields no further
-/// steps, unless a group was stopped or failed back.
+/// steps, unless a group was stopped or failed back, or can give way only then.
 pub fn plan(input: &PlanInput) -> Plan {
     let relations = Relations::of(input);
-    let mut blocked = BTreeSet::new();
+    let mut excluded = Exclusions::default();
     let (at, why, better, order) = loop {
-        let mut working_plan = WorkingPlan::new(input, &relations, &blocked);
+        let mut working_plan = WorkingPlan::new(input, &relations, &excluded);
         working_plan.settle();
+        if let Some(bundle) = working_plan.futile_displacement() {
+            excluded.displacing.insert(bundle);
+            continue;
+        }
         let WorkingPlan { at, why, better, .. } = working_plan;
         let (order, stuck) = feasible_order(input, &relations, &at);
         // Break the cycle by blocking one move. Prefer a group that moves only for a better score,
@@ -167,7 +171,7 @@ pub fn plan(input: &PlanInput) -> Plan {
         let movers = stuck.iter().rev().filter(|m| relations.groups[**m].owner.is_some());
         let yields = movers.min_by_key(|m| (!for_score(**m), !relations.with[**m].is_empty()));
         match yields.and_then(|m| Some((*m, at[*m]?))) {
-            Some(blocked_move) if blocked.len() < BLOCKED_MOVES_MAX && blocked.insert(blocked_move) => {}
+            Some(blocked) if excluded.moves.len() < BLOCKED_MOVES_MAX && excluded.moves.insert(blocked) => {}
             _ => break (at, why, better, order),
         }
     };
@@ -182,7 +186,7 @@ pub fn plan(input: &PlanInput) -> Plan {
 pub fn obstacles_to_move(input: &PlanInput, group: &GroupId, to: VoterId) -> Vec<Obstacle> {
     let relations = Relations::of(input);
     match relations.ids.binary_search(&group) {
-        Ok(group) => WorkingPlan::new(input, &relations, &BTreeSet::new()).obstacles_to_move(group, to),
+        Ok(group) => WorkingPlan::new(input, &relations, &Exclusions::default()).obstacles_to_move(group, to),
         Err(_) => Vec::new(),
     }
 }

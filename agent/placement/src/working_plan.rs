@@ -13,9 +13,19 @@ use super::{
 };
 use crate::ids::{GroupId, VoterId};
 
+mod displacement;
 mod trial;
 
 use trial::Trial;
+
+/// What an earlier attempt at the plan has shown not to work.
+#[derive(Default)]
+pub(super) struct Exclusions {
+    /// The moves that would form a cycle of waiting groups.
+    pub moves: BTreeSet<(usize, VoterId)>,
+    /// The bundles to which no group gives way.
+    pub displacing: BTreeSet<usize>,
+}
 
 /// The placement of every group, as far as it is decided.
 pub(super) struct WorkingPlan<'w> {
@@ -37,13 +47,12 @@ pub(super) struct WorkingPlan<'w> {
     gone: Vec<bool>,
     /// The nodes to which groups will fail back once those nodes have been better for long enough.
     pub better: BTreeMap<GroupId, BetterNode>,
-    /// The moves that are forbidden because they would form a cycle of waiting groups.
-    blocked: &'w BTreeSet<(usize, VoterId)>,
+    excluded: &'w Exclusions,
 }
 
 impl<'w> WorkingPlan<'w> {
     /// Starts with each group on its owner, or on the target of its move.
-    pub fn new(input: &'w PlanInput, relations: &'w Relations<'w>, blocked: &'w BTreeSet<(usize, VoterId)>) -> Self {
+    pub fn new(input: &'w PlanInput, relations: &'w Relations<'w>, excluded: &'w Exclusions) -> Self {
         let at: Vec<Option<VoterId>> = relations.groups.iter().map(|g| g.target.or(g.owner)).collect();
         let mut used: BTreeMap<VoterId, Amount> = input.nodes.keys().map(|n| (*n, Amount::ZERO)).collect();
         for (group, place) in relations.groups.iter().zip(&at) {
@@ -64,7 +73,7 @@ impl<'w> WorkingPlan<'w> {
             leaving: vec![None; relations.ids.len()],
             gone: vec![false; relations.ids.len()],
             better: BTreeMap::new(),
-            blocked,
+            excluded,
         }
     }
 
@@ -183,7 +192,9 @@ impl<'w> WorkingPlan<'w> {
             }
         }
         let number = self.relations.bundle_of[lead];
-        let may_displace = best.is_none() && self.relations.groups[lead].owner.is_none();
+        let may_displace = best.is_none()
+            && self.relations.groups[lead].owner.is_none()
+            && !self.excluded.displacing.contains(&number);
         if may_displace
             && self.relations.apart[lead].iter().any(|other| self.gives_way(*other, lead))
             && self.displacing.insert(number)
@@ -310,22 +321,6 @@ impl<'w> WorkingPlan<'w> {
         let lead = self.relations.bundles[number].lead();
         let displaces = self.relations.bundles[number].members.iter().any(|member| self.is_displaced(*member, other));
         displaces || (!self.is_displaced(other, lead) && (of < number || (of > number && fixed)))
-    }
-
-    /// Whether `group` has declared that it is kept apart from `other`, which has not, and can leave.
-    fn gives_way(&self, group: usize, other: usize) -> bool {
-        let Relations { groups, ids, after, .. } = self.relations;
-        let names = |a: usize, b: usize| groups[a].constraints.apart.contains(ids[b]);
-        names(group, other)
-            && !names(other, group)
-            && !after[other].contains(&group)
-            && groups[group].target.is_none()
-            && !self.must_stay(group, VoterId(0))
-    }
-
-    fn is_displaced(&self, group: usize, by: usize) -> bool {
-        let number = self.relations.bundle_of[by];
-        self.displacing.contains(&number) && self.relations.bundles[number].lead() == by && self.gives_way(group, by)
     }
 
     /// Applies a trial, or removes the whole bundle for `None`. Returns whether any group's place

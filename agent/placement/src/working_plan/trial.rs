@@ -75,7 +75,7 @@ impl Trial {
             let conflicts =
                 relations.apart[m].iter().filter(|o| is_there(o) && !yields(o) && !plan.is_displaced(**o, m));
             obstacles.extend(conflicts.map(|o| Obstacle::Apart(relations.ids[*o].clone())));
-            if plan.blocked.contains(&(m, node)) {
+            if plan.excluded.moves.contains(&(m, node)) {
                 obstacles.push(Obstacle::Cycle);
             }
             let uses_capacity = here || plan.leaving[m] == Some(node);

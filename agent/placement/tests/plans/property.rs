@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use baton_placement::{
-    Amount, Constraints, Ineligibility, NodeCapacity, Plan, PlanInput,
+    Amount, Constraints, Ineligibility, NodeCapacity, Plan, PlanInput, Wait,
     input::{Failback, Group, Node},
     plan,
 };
@@ -12,7 +12,7 @@ use baton_types::ids::{GroupId, VoterId};
 use proptest::prelude::*;
 
 /// The random numbers from which a group is built.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 struct Draw {
     owner: u8,
     unfit: u8,
@@ -205,6 +205,27 @@ fn execute_plans(mut input: PlanInput) {
     panic!("the leader does not converge: {:#?}\n{start:#?}", plan(&input));
 }
 
+#[test]
+fn no_group_gives_way_again_and_again() {
+    let group = |owner, needs, after, apart| Draw { owner, needs, after, apart, ..Draw::default() };
+    // g03 takes the room that g02 makes for g01.
+    let draws = [
+        Draw { unfit: 4, unready: 2, ..group(0, (0, 2), None, None) },
+        Draw { prefer_after: Some(3), ..group(0, (2, 0), None, None) },
+        group(2, (1, 0), None, Some(1)),
+        group(0, (2, 0), Some(2), None),
+    ];
+    execute_plans(input(&[(0, 0, false), (3, 1, false), (2, 2, false)], &draws, false));
+    // g01 takes the node of g02, for which g03 would wait on its way out.
+    let draws = [
+        group(3, (0, 2), None, None),
+        group(0, (0, 1), None, None),
+        group(0, (1, 0), None, Some(1)),
+        Draw { unfit: 4, unready: 2, ..group(3, (0, 1), Some(2), Some(2)) },
+    ];
+    execute_plans(input(&[(0, 0, true), (0, 1, false), (2, 3, false)], &draws, false));
+}
+
 fn capacities() -> impl Strategy<Value = Vec<(u64, u64, bool)>> {
     prop::collection::vec((0_u64..8, 0_u64..8, prop::bool::weighted(0.2)), 2..5)
 }
@@ -221,11 +242,13 @@ proptest! {
         assert_no_needless_move(&input, &planned);
         // A stopped group may free capacity for another.
         let mut last = planned;
-        for _ in 0..3 {
+        for _ in 0..6 {
             let stops = last.steps.iter().any(|s| s.to.is_none());
             input = input.after(&last);
             let again = plan(&input);
-            prop_assert!(stops || again.steps.is_empty(), "after {:#?}\nstill {:#?}", last, again);
+            // A group gives way only when no other group would take its room.
+            let gives_way = again.steps.iter().flat_map(|s| &s.waits).any(|wait| matches!(wait, Wait::Leaves(_)));
+            prop_assert!(stops || gives_way || again.steps.is_empty(), "after {:#?}\nstill {:#?}", last, again);
             last = again;
         }
         prop_assert!(last.steps.is_empty(), "the plans do not converge: {:#?}", last);
