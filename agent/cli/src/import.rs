@@ -93,6 +93,10 @@ struct CommonArgs {
     /// Make the cluster start as a trial, which only observes until `baton cutover`
     #[arg(long)]
     trial: bool,
+    /// Enable metrics, and let the nodes change each other's configuration with `baton config edit`. --trial implies
+    /// this option
+    #[arg(long)]
+    accept_changes: bool,
     /// Write the configuration to this file [default: standard output]
     #[arg(long, short, value_name = "FILE")]
     output: Option<PathBuf>,
@@ -107,6 +111,7 @@ impl CommonArgs {
         ImportOptions {
             cluster: name.clone(),
             trial: self.trial,
+            accept_changes: self.accept_changes,
             nodes: nodes.clone(),
             arbiters: arbiters.clone(),
             ..ImportOptions::default()

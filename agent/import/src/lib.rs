@@ -27,8 +27,11 @@ use baton_joining::writer::Section;
 pub struct ImportOptions {
     /// The cluster name.
     pub cluster: Option<String>,
-    /// Whether the cluster starts as a trial, with metrics and with changes from other nodes.
+    /// Whether the cluster starts as a trial. That implies `accept_changes`.
     pub trial: bool,
+    /// Whether the members have metrics, and accept changes from the nodes. Otherwise, the file has no `[this]`
+    /// section, because scripts append their own.
+    pub accept_changes: bool,
     /// The nodes with their backplane addresses, and their client-facing interfaces if these differ
     /// from the input.
     pub nodes: Vec<Machine>,

@@ -42,10 +42,13 @@ pub(crate) fn document(importer: &str, cluster: Option<&str>, options: &ImportOp
         )),
         ..Document::default()
     };
+    if options.trial || options.accept_changes {
+        document.cluster = draft::with_admin_key(document.cluster);
+        document.this = draft::with_metrics(document.this).with("accept_changes", true);
+    }
     if options.trial {
         let comment = "The cluster only observes until `baton cutover`. `baton status` shows which daemon serves.";
-        document.cluster = draft::with_admin_key(document.cluster).with_comment("migrate_from", importer, comment);
-        document.this = draft::with_metrics(document.this).with("accept_changes", true);
+        document.cluster = document.cluster.with_comment("migrate_from", importer, comment);
     }
     document
 }
@@ -201,6 +204,17 @@ mod tests {
         assert_eq!(node_names(given(&[None]), &ImportOptions::default(), &["a".into(), "b".into()], 2), ["a", "b"]);
         // A file can mention more nodes than requested, and under other names.
         assert_eq!(node_names(given(&[Some("lb1")]), &two, &["a".into(), "b".into()], 2), ["lb1", "lb2"]);
+    }
+
+    #[test]
+    fn a_cluster_can_have_metrics_and_accept_changes_without_a_trial() {
+        let text = |accept_changes| {
+            document("keepalived", None, &ImportOptions { accept_changes, ..ImportOptions::default() }).render()
+        };
+        for setting in ["[this]", "metrics = ", "accept_changes = true", "admin_key_file = "] {
+            assert!(text(true).contains(setting) && !text(false).contains(setting), "{setting}");
+        }
+        assert!(!text(true).contains("migrate_from"));
     }
 
     #[test]
