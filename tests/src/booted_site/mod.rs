@@ -134,7 +134,8 @@ impl BootedSite {
 
     pub fn await_service_at(&self, host: &str, node: &str) -> Result<()> {
         let mut curl = self.scene.client()?.command("curl");
-        curl.args(["--silent", "--noproxy", "*", "--max-time", "1", &format!("http://{host}/")]);
+        curl.args(["--silent", "--noproxy", "*", "--connect-timeout", "0.2", "--max-time", "1"]);
+        curl.arg(format!("http://{host}/"));
         let served =
             wait::until(TIMEOUT, &format!("{node} to serve {host}"), || Ok(curl.output()?.stdout == node.as_bytes()));
         served.with_context(|| self.journals())
