@@ -75,7 +75,10 @@ fn downtime_is_true_after_a_recomputed_lease_and_after_a_missed_start() {
 
 #[test]
 fn a_restarted_owner_that_only_hears_answers_for_a_vip_withdraws() {
-    assert_eq!(run_once(6_776_233, &Options { lasting: true, ..Options::default() }, false).violation, None);
+    // In the second run, the new agent keeps extending the lease after it has closed its gates.
+    for seed in [6_776_233, 6_948_160] {
+        assert_eq!(run_once(seed, &Options { lasting: true, ..Options::default() }, false).violation, None, "{seed}");
+    }
 }
 
 #[test]

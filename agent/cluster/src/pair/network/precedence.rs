@@ -70,11 +70,13 @@ impl Precedence {
             }
             _ => self.contested_since = None,
         }
+        // An agent that cannot commit its barrier serves nothing, although it may still extend an inherited lease.
+        let serves_nothing = at.is_unfit && (own == Stance::Unfit || at.has_inherited_lease);
         self.outcome = match partner {
             _ if at.log == LogAccess::Overruled => Outcome::Withdraws,
             Some(claim) => self.decide(at, own, claim),
             // The answers prevent a takeover. A partner that still hears this node can then take its groups.
-            None if is_answered && own == Stance::Unfit && at.is_unfit && at.owns_groups => Outcome::Withdraws,
+            None if is_answered && serves_nothing && at.owns_groups => Outcome::Withdraws,
             None => Outcome::Unopposed,
         };
         was_contested && self.contested_since.is_none() && own == Stance::Alone
