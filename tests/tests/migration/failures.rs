@@ -169,7 +169,8 @@ fn baton_returns_if_keepalived_does_not_start() -> Result<()> {
         site.run(node, "chmod -x /usr/sbin/keepalived")?;
         site.expect("lb1", "baton cutover --rollback --yes", 1, &format!("{node} could not start keepalived"))?;
         site.run(node, "chmod +x /usr/sbin/keepalived")?;
-        site.await_status("Tolerates 1 failure")?;
+        site.await_status("the rollback was undone")?;
+        site.await_output("lb1", r"baton status --json | tr -d ' \n'", r#""candidates":["lb2"]"#)?;
     }
     site.check_notifications()?;
 
