@@ -51,6 +51,7 @@ pub(crate) struct Election {
     /// The sum of the incarnations in the voters' reports. It changes when a restarted voter is
     /// connected again.
     incarnation_sum: Incarnation,
+    has_tie_breaker: bool,
 }
 
 /// The leader and the term that Raft reports, and since when.
@@ -112,7 +113,7 @@ impl Election {
         }
     }
 
-    /// Records changes of the leader and the term, and restarts of other voters.
+    /// Records changes of the leader and the term, restarts of other voters, and the tie-breaker.
     fn observe(&mut self, ctx: &Context<'_>) {
         let raft = ctx.view.raft;
         if self.known_leader.leader != raft.leader || self.known_leader.term != raft.term {
@@ -124,10 +125,11 @@ impl Election {
             self.newest_term_since = ctx.now;
         }
         let incarnation_sum = ctx.reports.values().map(|report| report.incarnation).fold(0, Incarnation::wrapping_add);
-        if incarnation_sum != self.incarnation_sum {
-            // A voter has restarted. The previous attempts may have failed only because its restart
-            // helper sent heartbeats but could not vote.
-            self.incarnation_sum = incarnation_sum;
+        let votes = (incarnation_sum, ctx.view.tie_breaker.mine);
+        if votes != (self.incarnation_sum, self.has_tie_breaker) {
+            // The previous attempts may have failed only for want of a vote that can now be had. A restart helper
+            // sends heartbeats but cannot vote, and neither can a hung partner.
+            (self.incarnation_sum, self.has_tie_breaker) = votes;
             self.vacant_since = None;
             self.attempts = 0;
         }

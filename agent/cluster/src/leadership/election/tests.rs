@@ -273,3 +273,12 @@ fn candidates_take_turns_after_a_split_vote_on_slow_disks_and_links() {
     });
     assert!(retries[0].abs_diff(retries[1]) >= round_trip, "{retries:?}");
 }
+
+#[test]
+fn the_tie_breaker_ends_the_backoff() {
+    let mut bench = leaderless(1);
+    assert!(campaign_times(&mut bench, 3_000).len() > 5);
+    while campaign_times(&mut bench, 1).is_empty() {}
+    bench.view.tie_breaker.mine = true;
+    assert!(bench.settle().contains(&Command::Elect));
+}
