@@ -192,6 +192,7 @@ impl GroupWatch {
 
     fn situation(&self, seen: &Observation<'_>, local: &LocalGroup) -> Situation {
         let owner = match self.tenure.owner {
+            None if seen.has_lost_sight_of_lone_partner() => Owner::OutOfSight,
             None => Owner::Nobody,
             Some(node) if node == seen.me() => self.this_owner(seen, local),
             Some(node) => self.other_owner(seen, local, node),

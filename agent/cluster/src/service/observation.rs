@@ -143,6 +143,12 @@ impl Observation<'_> {
         self.runs_alone() && self.core.pair_status().is_some_and(|pair| pair.network.is_some())
     }
 
+    /// Whether the other node runs alone and may serve, while its log reaches this node late or not at all.
+    pub(super) fn has_lost_sight_of_lone_partner(&self) -> bool {
+        let partner = self.core.state().alone.map(|alone| alone.node).filter(|node| *node != self.me());
+        partner.is_some_and(|partner| !self.is_reachable(partner) && self.may_keep_lease(partner))
+    }
+
     /// Whether an owner that is unreachable from this member may still hold its lease.
     fn may_keep_lease(&self, owner: VoterId) -> bool {
         if let Some(pair) = self.core.pair_status() {

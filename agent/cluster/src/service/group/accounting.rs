@@ -59,7 +59,8 @@ impl GroupWatch {
         }
         let is_owned_elsewhere = self.tenure.owner.is_some_and(|owner| owner != seen.me());
         let may_have_missed_service = is_owned_elsewhere && (next != self.tenure || elapsed.is_behind);
-        if may_have_missed_service || next.epoch > self.tenure.epoch + 1 || seen.may_have_missed_partner() {
+        let may_have_missed_partner = seen.may_have_missed_partner() || seen.has_lost_sight_of_lone_partner();
+        if may_have_missed_service || next.epoch > self.tenure.epoch + 1 || may_have_missed_partner {
             self.ledger.withdraw_presumption();
         }
         let has_missed_tenure = next.epoch > self.tenure.epoch + u64::from(next.owner.is_some());
@@ -171,6 +172,7 @@ impl GroupWatch {
         match cause {
             // The group is new, or an operator has just ended its stop.
             None | Some(Cause::Initial | Cause::Request) => Evidence::Off,
+            Some(_) if seen.has_lost_sight_of_lone_partner() => Evidence::Nothing,
             Some(_) if seen.is_in_minority() => Evidence::Down(Certainty::Presumed),
             Some(_) => Evidence::Down(Certainty::Known),
         }
