@@ -73,7 +73,7 @@ impl World {
             }
         }
         if lasting.tick > FAILURES_AT && self.plan.random.below(400) == 0 {
-            self.operate(&lasting);
+            self.operate(&mut lasting);
         }
         self.check_oracles(&mut lasting);
         let over = lasting.tick >= TICKS;
@@ -109,15 +109,18 @@ impl World {
         }
     }
 
-    fn operate(&mut self, lasting: &LastingFaults) {
+    fn operate(&mut self, lasting: &mut LastingFaults) {
         let nodes = self.healthy_nodes(lasting);
         let (at, slot) = (nodes[self.plan.random.index(nodes.len())], self.plan.random.index(self.group_ids.len()));
         let node = self.machines[at].id;
-        let is_in_outage = lasting.last_ok.iter().any(|(served_at, _)| self.now - served_at > OUTAGE_MAX_NS / 4);
         match self.plan.random.below(3) {
-            // Each restart begins the wait of rule 15 again, so a series of them can prolong an outage without limit.
-            0 if is_in_outage && self.network_pair.is_some() => {}
-            0 => self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart)))),
+            0 => {
+                if self.network_pair.is_some() {
+                    // Each restart begins the wait of rule 15 again, so an outage counts from the last one.
+                    lasting.last_ok.iter_mut().for_each(|(served_at, _)| *served_at = self.now);
+                }
+                self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));
+            }
             1 => {
                 self.submit_request(AdminRequest::Move { group: self.group_ids[slot].clone(), to: node, force: false })
             }
@@ -150,7 +153,9 @@ impl World {
             let names_server = |core: &Core| {
                 // The partner in a network pair may serve with a log of its own.
                 let network = core.pair_status().and_then(|pair| pair.network);
-                let names_partner = network.is_some_and(|it| it.partner_serves) && server != Some(core.settings().me);
+                // Without beacons, an answer for a VIP is all that a node can know of it.
+                let has_sign = network.is_some_and(|it| it.partner_serves || it.blocking_answer.is_some());
+                let names_partner = has_sign && server != Some(core.settings().me);
                 names_partner || core.state().groups.get(id).and_then(|group| group.owner) == server
             };
             if server.is_none() || cores.all(names_server) {

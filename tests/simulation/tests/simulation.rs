@@ -81,6 +81,17 @@ fn a_restarted_owner_that_only_hears_answers_for_a_vip_withdraws() {
     }
 }
 
+/// In the first run, a node takes over from a hung leader. In the second, the log reaches a former owner long after the
+/// takeover. In the others, a node knows its partner only by an answer for a VIP, and an owner leaves a link that has
+/// just been repaired.
+#[test]
+fn a_network_pair_serves_and_reports_truly_under_lasting_faults() {
+    let options = Options { lasting: true, uses_network: Some(true), ..Options::default() };
+    for seed in [31_000_091, 31_000_238, 31_001_041, 31_001_117] {
+        assert_eq!(run_once(seed, &options, false).violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));

@@ -35,7 +35,7 @@ pub(super) struct Trials {
     began: Instant,
     /// The last service that the client had from each group, by slot.
     last_served: Vec<Service>,
-    /// Whether each group's server still took itself for cut off when the trial began, by slot.
+    /// Whether each group's owner still took itself for cut off when the trial began, by slot.
     was_leaving: Vec<bool>,
 }
 
@@ -146,7 +146,8 @@ impl World {
 
     /// The evidence of an earlier fault lasts until the next probe, if no other machine answers.
     fn is_leaving(&self, slot: usize) -> bool {
-        let Some(machine) = self.client_server(slot).map(|at| &self.machines[at]) else { return false };
+        let owner = self.checker.newest().and_then(|state| state.groups.get(&self.group_ids[slot])?.owner);
+        let Some(machine) = owner.map(|id| &self.machines[Self::position(id)]) else { return false };
         let report = machine.agent.as_ref().and_then(|agent| agent.node.core().report_of(machine.id));
         report.is_some_and(|report| report.reachability.of(&self.group_ids[slot]).is_unreachable())
     }
