@@ -47,9 +47,8 @@ impl PowerOn {
 
     /// Runs until the agent exits.
     pub async fn run(mut self) {
-        // The markers may have outlasted the last fence device.
-        self.update_kept_off().await;
-        while !self.config.shared.fence_devices.is_empty() || self.power.kept_off.mask() != 0 {
+        while !self.config.shared.fence_devices.is_empty() {
+            self.update_kept_off().await;
             let due = self.power.pending_power_on.clone();
             let due = workers::blocking(move || due.list()).await;
             self.retries.retain(|node, _| due.contains(node));
@@ -61,7 +60,6 @@ impl PowerOn {
                 () = workers::tick() => {}
                 () = self.power.pending_power_on.added() => {}
             }
-            self.update_kept_off().await;
         }
         std::future::pending().await
     }
