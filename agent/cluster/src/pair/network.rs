@@ -223,7 +223,7 @@ impl NetworkTieBreaker {
         }
         // An answer that has waited in a queue during a pause says nothing about the present.
         if is_clear && self.targets.fresh_answer(at.now).is_some() {
-            self.watch.on_answer(at, &self.records);
+            self.watch.on_answer(at, sent, &self.records);
         }
     }
 

@@ -334,3 +334,17 @@ fn only_a_request_that_follows_the_loss_extends_the_lease() {
         assert_eq!(limit > (LOST_MS + 100) * MILLISECOND, is_extended);
     }
 }
+
+#[test]
+fn a_slow_answer_to_a_request_from_before_the_loss_begins_no_wait() {
+    let mut node = usual();
+    node.step(&gone(LOST_MS + 66));
+    node.on_event(NetworkEvent::TargetAnswered { sent: at_ms(LOST_MS - 10), by_ping: true });
+    for ms in 67..500 {
+        let decision = node.step(&gone(LOST_MS + ms));
+        assert!(!decision.may_take_over, "after {ms} ms");
+        // The node is cut off, so no further request is answered.
+        let local = decision.commands.iter().filter(|command| !matches!(command, NetworkCommand::AskTargets { .. }));
+        local.filter_map(reply).for_each(|event| node.on_event(event));
+    }
+}

@@ -102,9 +102,12 @@ impl PartnerWatch {
         self.wait.is_none() && at.now <= loss.at + loss.assurance.allowance.max(at.hold() + OLD_PROBE_TIME)
     }
 
-    /// Begins or continues the wait.
-    pub fn on_answer(&mut self, at: &Situation, records: &Records) {
+    /// Begins or continues the wait, unless the request has preceded the loss. This node may have been cut off since.
+    pub fn on_answer(&mut self, at: &Situation, sent: HardwareInstant, records: &Records) {
         let Some(Loss { at: lost_at, assurance: Assurance { allowance, .. }, .. }) = self.loss else { return };
+        if sent < lost_at + notice(at.lease) {
+            return;
+        }
         if let Some(wait) = &mut self.wait {
             wait.last_answer = at.now;
             return;
