@@ -308,6 +308,9 @@ impl HeartbeatLoop {
     fn send_heartbeats(&mut self, now: Nanos, interval: Nanos, has_stalled: bool) {
         let rest = self.shared.rest.load(Relaxed);
         let holds_lease = reported_lease_end(self.tables.lease_end(), rest) > now;
+        if !holds_lease {
+            self.shared.lease_missed.store(now, Relaxed);
+        }
         let leader = self.shared.leader.load(Relaxed) as u8;
         if now <= self.shared.progress_until.load(Relaxed) {
             self.shared.progress.fetch_add(1, Relaxed);

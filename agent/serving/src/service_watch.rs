@@ -185,6 +185,7 @@ fn observation<'a>(snapshot: &'a Snapshot, hosts_seen: &'a BTreeMap<VoterId, Ins
         core: &snapshot.core,
         view: &snapshot.view,
         lease_end: Instant::from_nanos(snapshot.datapath.lease_end),
+        lease_missed: Instant::from_nanos(snapshot.datapath.lease_missed),
         stall_ended: snapshot.datapath.stall_ended.map(Instant::from_nanos),
         hosts_seen,
     }

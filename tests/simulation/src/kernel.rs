@@ -132,6 +132,8 @@ pub struct Control {
     pub applied: Index,
     /// The stalls that the heartbeat thread has detected.
     pub stalls: baton_cluster::stalls::Stalls,
+    /// When the heartbeat thread last found no lease.
+    pub lease_missed: Nanos,
     /// When the lease expires.
     pub lease_end: Nanos,
 }

@@ -137,6 +137,7 @@ impl World {
             core: node.core(),
             view: node.view(),
             lease_end: time::Instant::from_nanos(if ignores_lease { u64::MAX } else { kernel.reported_lease_end() }),
+            lease_missed: time::Instant::from_nanos(kernel.control.lease_missed),
             // Every modeled stall wakes the event loop, so several are rarely taken for one.
             stall_ended: Some(time::Instant::from_nanos(kernel.control.stalls.last_end)),
             hosts_seen: &BTreeMap::new(),

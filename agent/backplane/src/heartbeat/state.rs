@@ -40,6 +40,8 @@ pub struct HeartbeatState {
     /// The length and the end time of the thread's last stall.
     pub(super) stall_ns: AtomicU64,
     pub(super) stall_ended: AtomicU64,
+    /// When the thread last found this member without its lease.
+    pub(super) lease_missed: AtomicU64,
     /// The total length of all stalls, ns.
     pub(super) stalled: AtomicU64,
     /// The time since which the thread has observed the clock with the current window.
@@ -178,6 +180,11 @@ impl HeartbeatState {
             0 => configured,
             longest => configured.min(longest),
         }
+    }
+
+    /// Returns when a heartbeat last said that this member has no lease, or 0.
+    pub fn lease_missed(&self) -> Nanos {
+        self.lease_missed.load(Relaxed)
     }
 
     /// Returns the end time of the thread's last stall, if that stall was longer than `limit`.

@@ -28,7 +28,7 @@ pub(super) struct Elapsed {
     pub is_behind: bool,
     /// Whether the members or the lease's duration have changed, which recomputes the lease.
     pub has_new_electorate: bool,
-    /// Whether the core has found the lease expired, which it may have regained since.
+    /// Whether the lease was found expired. The node may have regained it since.
     pub has_lost_lease: bool,
     /// The time in which a stall left this node without a lease.
     pub lease_lapse: Option<Range<Instant>>,

@@ -27,6 +27,8 @@ pub struct Observation<'a> {
     /// The view of the core's last step.
     pub view: &'a View,
     pub lease_end: Instant,
+    /// When the heartbeat thread last found no lease. It runs even while the core hangs.
+    pub lease_missed: Instant,
     /// When this machine last resumed after a stall that was longer than the lease.
     pub stall_ended: Option<Instant>,
     /// When each other member's kernel last acknowledged a heartbeat, which it does without its agent.

@@ -89,7 +89,8 @@ impl Watch {
             was_started: self.last.is_some_and(|last| last.was_started),
             is_behind: seen.now < self.behind_until,
             has_new_electorate: self.last.is_some_and(|last| last.change != seen.core.state().change.index),
-            has_lost_lease: std::mem::take(&mut self.has_lost_lease),
+            has_lost_lease: std::mem::take(&mut self.has_lost_lease)
+                || self.last.is_some_and(|last| seen.lease_missed > last.at),
             lease_lapse: self.lease_lapse(seen),
         };
         for (id, group) in &mut self.groups {

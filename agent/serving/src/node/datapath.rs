@@ -115,6 +115,7 @@ impl KernelDatapath {
                 .map(|(group, slot)| (group.clone(), self.tables.gates().state(slot).1))
                 .collect(),
             peers: peers().map(|peer| (peer, self.tables.peer_view(peer))).collect(),
+            lease_missed: self.heartbeats.lease_missed(),
             stall_ended: self.heartbeats.stall_ended(self.timing.lease_ns.max(self.tables.control().lease_ns.load())),
             send_errno: self.heartbeats.send_errno.load(Relaxed),
             network: Arc::clone(&links.network),

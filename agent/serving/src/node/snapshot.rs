@@ -37,6 +37,8 @@ pub struct DatapathState {
     pub peers: BTreeMap<VoterId, PeerView>,
     /// When the last stall ended, if it was longer than the lease.
     pub stall_ended: Option<Nanos>,
+    /// When the heartbeat thread last found no lease.
+    pub lease_missed: Nanos,
     /// The error number with which the kernel refuses heartbeats, or 0.
     pub send_errno: u32,
     pub network: Arc<NetworkState>,

@@ -184,6 +184,9 @@ impl World {
         }
         let peers: Vec<VoterId> = self.voters.iter().map(|(voter, _)| *voter).filter(|&voter| voter != me).collect();
         let contents = Heartbeat { stamp: 0, token: 0, ..kernel.heartbeat(0, now) };
+        if !contents.holds_lease {
+            kernel.control.lease_missed = now;
+        }
         // A heartbeat has only the flags of the limit.
         let limit = contents.limit.map(|it| LeaseLimit { allowance: 0, extended_since: 0, extended_until: 0, ..it });
         let contents = Some(Heartbeat { limit, ..contents });

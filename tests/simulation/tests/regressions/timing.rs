@@ -174,3 +174,20 @@ fn a_change_of_the_lease_voids_the_promises_for_the_shorter_one() {
         lengthen_during_a_conclusion(script)
     });
 }
+
+/// The lease ends and is renewed while the owner's core hangs. All members are cut off, so none replaces the owner.
+#[test]
+fn an_outage_during_a_hang_of_the_owner_is_reported() {
+    assert_passes(Cluster::Plain, |script| {
+        script.run_for_holds(10)?;
+        let owner = script.settle()?.owner;
+        let began = script.now();
+        script.hang_core_for(owner, 750 * MILLISECOND);
+        (1..=3).map(VoterId).for_each(|id| script.isolate(id));
+        script.run_until("the outage has lasted", |s| s.now() >= began + 700 * MILLISECOND)?;
+        let others = (1..=3).map(VoterId).filter(|id| *id != owner);
+        others.for_each(|id| script.hang_core_for(id, 100 * MILLISECOND));
+        script.reconnect();
+        script.run_for_holds(40)
+    });
+}

@@ -27,6 +27,7 @@ fn observation(bench: &Bench) -> Observation<'_> {
         core: &bench.core,
         view: &bench.view,
         lease_end: Instant::from_nanos(bench.view.lease_end),
+        lease_missed: Instant::default(),
         stall_ended: None,
         hosts_seen: &NO_HOSTS,
     }
