@@ -40,7 +40,7 @@ mod timers;
 pub use self::{
     assessor::Assessor,
     links::{LinkAnswers, LinkTest, Scope},
-    probes::{ProbeReply, ProbeRequest, ProbeResult, can_probe},
+    probes::{ProbeReply, ProbeRequest, ProbeResult, REPLY_TIMEOUT, can_probe},
 };
 pub use baton_protocol::reachability::{Finding, Verdict};
 pub use baton_types::arp_budget as budget;

@@ -38,8 +38,9 @@ use crate::{
     time::Instant,
 };
 
-/// After this time without a reply, another member is asked.
-const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
+/// After this time without a reply, another member is asked. A prober that is still waiting for the ARP budget gives
+/// up then, because its probes would otherwise pile up faster than they end.
+pub const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const HEALTHY_INTERVAL: Duration = Duration::from_secs(2);
 /// With many groups, the interval grows to this much per group.
 const INTERVAL_PER_GROUP: Duration = Duration::from_millis(200);

@@ -14,6 +14,7 @@ use crate::{
 use baton_cluster::{
     command::GateRole,
     reachability::{
+        REPLY_TIMEOUT,
         host::MacAddress,
         prober::{Probe, Subject},
     },
@@ -38,7 +39,10 @@ fn interface_of<'a>(config: &'a Config, vip: &'a Vip) -> Option<&'a String> {
 }
 
 pub async fn probe_vips(active: Arc<ActiveConfig>, tables: Arc<Tables>, request: ProbeRequest) -> ProbeReply {
-    let found = if request.routed { Vec::new() } else { ask(&active.config, &request).await };
+    let mut found = Vec::new();
+    if !request.routed {
+        found = tokio::time::timeout(REPLY_TIMEOUT, ask(&active.config, &request)).await.unwrap_or_default();
+    }
     let mut reply = ProbeReply::new(&request, found);
     // During a planned move the VIPs are on this machine's loopback interface, and would answer.
     let is_remote =

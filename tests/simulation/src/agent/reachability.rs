@@ -8,7 +8,7 @@ use baton_cluster::{
     command::GateRole,
     ids::VoterId,
     reachability::{
-        Assessor, LinkAnswers, ProbeReply, ProbeRequest,
+        Assessor, LinkAnswers, ProbeReply, ProbeRequest, REPLY_TIMEOUT,
         budget::Budget,
         host::{Action, Examination},
         prober::{Packet, Probe, Prober, Request, Subject},
@@ -52,7 +52,7 @@ pub enum Task {
     Update,
     Receive(VoterId, ProbeMessage),
     TestLink(Prober),
-    ProbeVips { owner: VoterId, request: ProbeRequest, prober: Prober },
+    ProbeVips { owner: VoterId, request: ProbeRequest, prober: Prober, began: Instant },
     FinishProbe { owner: VoterId, reply: ProbeReply },
 }
 
@@ -96,9 +96,9 @@ impl Driver<'_> {
             Task::TestLink(prober) => self.test_link(prober),
             Task::Receive(owner, ProbeMessage::Request(request)) => {
                 let prober = Prober::new(0, Probe::who_has(Subject::Vip, request.addresses.clone()));
-                self.probe_vips(owner, request, prober);
+                self.probe_vips(owner, request, prober, now);
             }
-            Task::ProbeVips { owner, request, prober } => self.probe_vips(owner, request, prober),
+            Task::ProbeVips { owner, request, prober, began } => self.probe_vips(owner, request, prober, began),
             Task::FinishProbe { owner, reply } => {
                 self.assess(|assessor, host| vec![assessor.on_probed(now, host, owner, reply)]);
             }
@@ -162,10 +162,13 @@ impl Driver<'_> {
         }
     }
 
-    fn probe_vips(&mut self, owner: VoterId, request: ProbeRequest, mut prober: Prober) {
+    fn probe_vips(&mut self, owner: VoterId, request: ProbeRequest, mut prober: Prober, began: Instant) {
+        if self.now >= began + REPLY_TIMEOUT {
+            return self.schedule(self.now, Task::FinishProbe { owner, reply: ProbeReply::new(&request, Vec::new()) });
+        }
         if let Some(step) = prober.next_step(self.now, &mut self.agent.process.reachability.budget, |_| false) {
             self.ask(&mut prober, &step.ask);
-            return self.schedule(self.now + step.wait, Task::ProbeVips { owner, request, prober });
+            return self.schedule(self.now + step.wait, Task::ProbeVips { owner, request, prober, began });
         }
         let Some(slot) = self.world.slot(&request.group) else { return };
         let mut reply = ProbeReply::new(&request, prober.answers().responders());
