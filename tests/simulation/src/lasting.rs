@@ -115,8 +115,8 @@ impl World {
         let node = self.machines[at].id;
         match self.plan.random.below(3) {
             0 => {
-                if self.network_pair.is_some() {
-                    // Each restart begins the wait of rule 15 again, so an outage counts from the last one.
+                if self.network_pair.is_some() || self.groups.iter().any(|group| group.failover_delay > 0) {
+                    // Each restart begins a failover delay or the wait of rule 15 again, so an outage counts from it.
                     lasting.last_ok.iter_mut().for_each(|(served_at, _)| *served_at = self.now);
                 }
                 self.queue.push(self.now, Event::Deliver(at, Box::new(Stimulus::Input(Input::Restart))));

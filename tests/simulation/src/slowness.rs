@@ -53,8 +53,10 @@ impl World {
             return false;
         };
         trial.write_ns = trial.random.spread(20 * MILLISECOND, 1_400 * MILLISECOND);
-        // A fixed lease must cover the round trip by itself.
-        let slowest = if self.timing.is_adaptive { 120 * MILLISECOND } else { self.timing.lease_ns / 8 };
+        // A fixed lease must cover the round trip by itself. In a network pair, 2/5 of it must, or the owner
+        // always has an extension (rule 15).
+        let share = if self.network_pair.is_some() { 16 } else { 8 };
+        let slowest = if self.timing.is_adaptive { 120 * MILLISECOND } else { self.timing.lease_ns / share };
         trial.link_ns = if trial.random.per_mille(400) { trial.random.range(slowest / 8, slowest) } else { 0 };
         trial.stage = Stage::SlowingDown { step: 0 };
         self.queue.push(self.now, Event::SlowTrial);

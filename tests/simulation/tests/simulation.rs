@@ -92,6 +92,21 @@ fn a_network_pair_serves_and_reports_truly_under_lasting_faults() {
     }
 }
 
+/// A slow target answers a request from before the standby was cut off.
+#[test]
+fn a_standby_that_is_cut_off_does_not_take_over_on_an_old_answer() {
+    assert_eq!(run_once(42_003_703, &Options::default(), false).violation, None);
+}
+
+/// In the first run, probes for earlier owners use up the ARP budget. In the second, the leader restarts twice during
+/// a failover delay.
+#[test]
+fn a_backlog_of_probes_and_a_failover_delay_stay_within_their_bounds() {
+    let sampled = Options { is_sampled: true, ..Options::default() };
+    assert_eq!(run_once(41_301_831, &sampled, false).violation, None);
+    assert_eq!(run_once(41_400_667, &Options { lasting: true, ..Options::default() }, false).violation, None);
+}
+
 #[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
