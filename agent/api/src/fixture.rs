@@ -107,6 +107,8 @@ pub fn voter(id: u8, role: Role) -> VoterStatus {
         differs_in: Vec::new(),
         interfaces_up: Some(true),
         disk_hangs: false,
+        reloading: false,
+        installing: false,
         suspected: false,
         connect_error: None,
         forwarding: None,

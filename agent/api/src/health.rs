@@ -100,7 +100,7 @@ impl Health {
 
         let serious =
             problems.iter().flat_map(Problem::with_consequences).filter(|problem| problem.severity > Severity::Info);
-        let at_risk = status.risks.iter().flat_map(|risk| &risk.groups).map(String::as_str);
+        let at_risk = status.lasting_risks().flat_map(|risk| &risk.groups).map(String::as_str);
         let affected: BTreeSet<&str> = serious.filter_map(|problem| problem.subject.group()).chain(at_risk).collect();
         let evaluate_group = |group: &GroupStatus| {
             let state = status.state_of(group);
@@ -170,7 +170,7 @@ fn collect(status: &StatusReport) -> Vec<Problem> {
     let mut derived = cluster::problems(status);
     derived.extend(members::problems(status));
     derived.extend(status.groups.iter().flat_map(|group| groups::problems(status, group)));
-    derived.extend(status.risks.iter().map(crate::risks::Risk::problem));
+    derived.extend(status.lasting_risks().map(crate::risks::Risk::problem));
     derived.retain(|condition| !reported.iter().any(|known| known.is_same_as(condition)));
 
     let mut problems: Vec<Problem> = derived.into_iter().map(Problem::from).chain(reported).collect();
@@ -230,7 +230,7 @@ fn summary(status: &StatusReport, groups: &[GroupHealth], verdict: Level) -> Str
         }
     }
     sentences.push(format!("{counts}, {}/{} members online.", status.online_count(), status.voter_count()));
-    let stops = status.risks.iter().filter(|risk| risk.outcome == Outcome::Stops);
+    let stops = status.lasting_risks().filter(|risk| risk.outcome == Outcome::Stops);
     let at_risk: BTreeSet<&str> = stops.flat_map(|risk| &risk.groups).map(String::as_str).collect();
     match verdict {
         Level::Ok if !groups.is_empty() => sentences.push("Tolerates 1 failure.".to_owned()),

@@ -131,6 +131,12 @@ impl StatusReport {
         self.migration.as_ref().filter(|migration| migration.trial)
     }
 
+    /// Returns the risks that do not end with a reload which is in progress.
+    pub fn lasting_risks(&self) -> impl Iterator<Item = &Risk> {
+        let is_reloading = |node: &String| self.voters.iter().any(|member| member.name == *node && member.reloading);
+        self.risks.iter().filter(move |risk| risk.nodes.is_empty() || !risk.nodes.iter().all(is_reloading))
+    }
+
     /// The group with this name.
     pub fn group(&self, name: &str) -> Option<&GroupStatus> {
         self.groups.iter().find(|g| g.name == name)

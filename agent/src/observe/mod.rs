@@ -12,6 +12,7 @@ mod lease_log;
 mod metrics;
 mod move_history;
 mod observers;
+mod reloads;
 mod replication;
 pub mod reporter;
 mod status;

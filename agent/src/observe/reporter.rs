@@ -9,7 +9,9 @@ use tokio::{
 };
 use tracing::error;
 
-use super::{alerts, event_exchange::EventExchange, first_packet, metrics, observers::Observers, status};
+use super::{
+    alerts, event_exchange::EventExchange, first_packet, metrics, observers::Observers, reloads::RELOAD_TIME, status,
+};
 use crate::{
     migration::Migration,
     reports::{Reports, Response},
@@ -20,7 +22,7 @@ use baton_api::{
     risks::risks,
     status::StatusReport,
 };
-use baton_cluster::{ids::VoterId, time::nanos};
+use baton_cluster::{ids::VoterId, service::Service, time::nanos};
 use baton_host::workers;
 use baton_rollout::protocol::{AlertTest, DeliveredAlert};
 use baton_serving::{
@@ -37,6 +39,8 @@ const READERS_MAX: usize = 1_024;
 const BUILD_INTERVAL: Duration = Duration::from_millis(20);
 /// How soon the observers see a change that is not news.
 const IDLE_INTERVAL: Duration = Duration::from_secs(4);
+/// How long a status waits for the adoption of this node's groups after a reload.
+const ADOPTION_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -184,9 +188,27 @@ impl Reporter {
         }
     }
 
+    /// Returns the present facts. An agent that has just been reloaded finds its groups running within a moment,
+    /// and until then would report an outage that no client has.
+    async fn settled_facts(&mut self) -> Option<Arc<Facts>> {
+        let deadline = Instant::now() + ADOPTION_TIMEOUT;
+        loop {
+            in_time(self.node.snapshot()).await.ok()?;
+            let facts = self.catch_up()?;
+            let snapshot = &facts.snapshot;
+            let is_adopting = snapshot.core.settings().adopted.iter().any(|(group, (epoch, _))| {
+                snapshot.owned_epoch(group) == Some(*epoch) && facts.group(group).state == Service::Starting
+            });
+            let is_new = snapshot.now() < snapshot.datapath.started + RELOAD_TIME;
+            if !(is_adopting && is_new) || Instant::now() >= deadline {
+                return Some(facts);
+            }
+            sleep_until(Instant::now() + BUILD_INTERVAL).await;
+        }
+    }
+
     async fn build(&mut self, detail: Detail) -> Option<Report> {
-        in_time(self.node.snapshot()).await.ok()?;
-        let facts = self.catch_up()?;
+        let facts = self.settled_facts().await?;
         let config = facts.snapshot.config();
         let mut status = status::report(&self.observers, &facts);
         // Only the history knows about a change of owner from before this agent's start.

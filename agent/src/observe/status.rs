@@ -110,6 +110,8 @@ fn member(observers: &Observers, facts: &Facts, voter: &Voter) -> VoterStatus {
         differs_in: observers.config_drift.differences(id, row.digest),
         interfaces_up: if voter.role == Role::Node { interfaces_up } else { None },
         disk_hangs: if me { snapshot.view.disk_hangs } else { report.is_some_and(|report| report.disk_hangs) },
+        reloading: observers.reloads.is_reloading(id, snapshot.now()),
+        installing: state.revisions.pending_for(id).is_some(),
         suspected: core.is_under_round(id),
         connect_error: connect_error(sources, snapshot, id),
         forwarding: snapshot.datapath.forwarding.get(&id).map(|state| state.name().to_owned()),

@@ -31,7 +31,8 @@ fn quorum(status: &StatusReport) -> Vec<Condition> {
     } else if status.lacks_majority() {
         found.push(no_quorum(status));
     }
-    if found.is_empty() && !status.quorum {
+    // A leader steps aside before it reloads.
+    if found.is_empty() && !status.quorum && !status.voters.iter().any(|member| member.reloading) {
         let cause = "no leader is elected, so groups cannot move or fail over";
         let next = "If this persists, check that the members can connect to each other over TCP";
         found.push(catalog::NO_LEADER.about(Subject::Cluster, cause).next(next));
@@ -48,7 +49,8 @@ fn quorum(status: &StatusReport) -> Vec<Condition> {
                      other (split brain)"
                 .to_owned();
         let is_ready = pair.alone.is_none() && pair.unreachable_ns.is_none() && !pair.beacons_lost;
-        if let Some(takeover) = pair.takeover_ns.filter(|_| is_ready) {
+        let is_standby = status.groups.iter().any(|group| group.owner.as_ref() != Some(&status.node));
+        if let Some(takeover) = pair.takeover_ns.filter(|_| is_ready && is_standby) {
             cause += &format!("; {} takes over after {}", status.node, baton_config::duration::brief(takeover));
         }
         found.push(catalog::NETWORK_TIE_BREAKER.about(Subject::Cluster, cause).next("An arbiter removes this risk"));

@@ -36,7 +36,9 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
         }
         found.extend(operator_requests(member));
         // A risk is listed under the first obstacle, and a mismatch is the least likely cause.
-        found.extend(mismatch(member));
+        if !is_rolling_out(status) {
+            found.extend(mismatch(member));
+        }
     }
     found
 }
@@ -94,6 +96,11 @@ fn partitions(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
         }
     }
     found
+}
+
+/// Whether the members differ because they install a revision one at a time. One that cannot do so reports that.
+fn is_rolling_out(status: &StatusReport) -> bool {
+    status.voters.iter().any(|member| member.installing && member.liveness == Liveness::Alive)
 }
 
 fn mismatch(member: &VoterStatus) -> Option<Condition> {

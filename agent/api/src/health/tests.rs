@@ -369,3 +369,23 @@ fn a_routed_group_is_degraded_while_it_has_an_owner_and_no_spare_rank() {
     let ownerless = health(|r| (r.groups[0].spare_ranks, r.groups[0].owner) = (Some(0), None));
     assert!(ownerless.problems.iter().all(|problem| problem.kind != ProblemKind::NoSpareRank));
 }
+
+#[test]
+fn a_reload_and_a_rollout_are_no_problem_while_they_last() {
+    let starting = |r: &mut StatusReport| {
+        r.groups[0].candidates.clear();
+        r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::StartingOrStopping]);
+        (r.quorum, r.leader) = (false, None);
+    };
+    let differing = |r: &mut StatusReport| r.voters[1].same_configuration = Some(false);
+    assert_eq!([health(starting).level(), health(differing).level()], [Level::Degraded; 2]);
+    let reloading = health(|r| {
+        starting(r);
+        r.voters[1].reloading = true;
+    });
+    let installing = health(|r| {
+        differing(r);
+        r.voters[0].installing = true;
+    });
+    assert_eq!([reloading.level(), installing.level()], [Level::Ok; 2]);
+}

@@ -62,6 +62,12 @@ pub struct VoterStatus {
     /// but cannot commit anything.
     #[serde(default)]
     pub disk_hangs: bool,
+    /// Whether the member's agent is being replaced, while the member keeps its lease.
+    #[serde(default)]
+    pub reloading: bool,
+    /// Whether the member has yet to install the newest revision.
+    #[serde(default)]
+    pub installing: bool,
     /// Whether voters are promising to stop acknowledging the member, which will soon be concluded
     /// lost or alive.
     #[serde(default)]

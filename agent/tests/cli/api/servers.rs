@@ -451,6 +451,8 @@ pub fn report() -> StatusReport {
         differs_in: Vec::new(),
         interfaces_up: Some(true),
         disk_hangs: false,
+        reloading: false,
+        installing: false,
         suspected: false,
         connect_error: None,
         forwarding: None,
