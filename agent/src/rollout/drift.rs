@@ -60,8 +60,9 @@ impl Rollouts {
             }
             if reported.as_ref() != Some(&paths) {
                 let warning = (!paths.is_empty()).then(|| {
+                    let options: String = paths.iter().take(NAMED_MAX).map(|path| format!(" --file {path}")).collect();
                     format!(
-                        "{} has another version of {} than the last revision; run `baton config apply --file PATH` on \
+                        "{} has another version of {} than the last revision; run `baton config apply{options}` on \
                          the node with the right one, or `baton config apply --forget PATH`",
                         config.this.name,
                         join_names(&paths, NAMED_MAX)

@@ -88,6 +88,15 @@ struct Link {
     /// The last complete sample since the link came up.
     last: Option<Sample>,
     fault: Option<Fault>,
+    /// Whether the sample before the last had a fault too.
+    was_faulty: bool,
+}
+
+impl Link {
+    /// Returns the fault if it lasts. A single burst, such as a restart of the network, is over when its sample ends.
+    fn lasting_fault(&self) -> Option<Fault> {
+        self.fault.filter(|_| self.was_faulty)
+    }
 }
 
 /// The links to one voter. They are sampled together so that they can be compared.
@@ -134,6 +143,7 @@ impl Peer {
         let best_acknowledged = samples.iter().map(|sample| sample.acknowledged).max().unwrap_or(0);
         for link in &mut self.links {
             let before = link.fault.take();
+            link.was_faulty = before.is_some();
             let Some(sample) = link.last else { continue };
             let lossy = if matches!(before, Some(Fault::Lossy(_))) { RECOVERY_THRESHOLD } else { LOSSY_THRESHOLD };
             let factor = if matches!(before, Some(Fault::Slow { .. })) { SLOW_FACTOR / 2 } else { SLOW_FACTOR };
@@ -188,7 +198,7 @@ impl LinkQuality {
     }
 
     pub fn fault(&self, peer: VoterId, link: usize) -> Option<Fault> {
-        self.peers.get(&peer)?.links.get(link)?.fault
+        self.peers.get(&peer)?.links.get(link)?.lasting_fault()
     }
 
     /// Returns whether steering should switch from `used` to `link`. If both are lossy, `link` must
@@ -299,5 +309,14 @@ mod tests {
         assert!(!fixture.peer.is_better(0, 1), "the link has no complete sample yet");
         assert_eq!(fixture.sample(&[(500, 0, 17), (500, 0, 17)]), [None, None]);
         assert!(fixture.peer.is_better(0, 1));
+    }
+
+    #[test]
+    fn only_a_loss_that_lasts_for_two_samples_is_reported() {
+        let mut fixture = Fixture::new(2);
+        for (lost, is_reported) in [(50, false), (0, false), (50, false), (50, true), (0, false)] {
+            fixture.sample(&[(500 - lost, lost, 10), (500, 0, 10)]);
+            assert_eq!(fixture.peer.links[0].lasting_fault().is_some(), is_reported);
+        }
     }
 }

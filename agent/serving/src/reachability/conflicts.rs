@@ -25,6 +25,8 @@ pub struct Conflicts {
     claims: BTreeMap<IpAddr, (Nanos, VipConflict)>,
     counts: BTreeMap<GroupId, u64>,
     throttle: LogThrottle,
+    /// Whether a node of a pair ran alone at the last update.
+    was_apart: bool,
 }
 
 impl Conflicts {
@@ -46,6 +48,15 @@ impl Conflicts {
 }
 
 impl Component for Conflicts {
+    fn update(&mut self, context: &mut Context<'_>) {
+        let is_apart = context.snapshot.core.state().alone.is_some();
+        if self.was_apart && !is_apart {
+            // The other node has given up its claims. Any other machine will repeat its own.
+            self.claims.clear();
+        }
+        self.was_apart = is_apart;
+    }
+
     fn on_event(&mut self, event: &Event, context: &mut Context<'_>) {
         let Event::VipConflict(conflict) = event else { return };
         let (VipConflict { group, epoch, address, mac, times, release, .. }, now) = (conflict.clone(), context.now);
@@ -98,6 +109,17 @@ mod tests {
         }
         assert_eq!(conflicts.recent(node.now + SHOWN_FOR - 1)[&VIP].mac, "02:00:00:00:00:09");
         assert!(conflicts.recent(node.now + SHOWN_FOR).is_empty());
+    }
+
+    #[test]
+    fn the_claims_of_a_split_brain_end_when_the_pair_is_whole_again() {
+        let (mut node, mut conflicts) = (Fixture::new(&cluster()), Conflicts::default());
+        node.deliver(&mut conflicts, conflict(false));
+        node.update(&mut conflicts);
+        assert_eq!(conflicts.recent(node.now).len(), 1);
+        conflicts.was_apart = true;
+        node.update(&mut conflicts);
+        assert!(conflicts.recent(node.now).is_empty());
     }
 
     #[test]

@@ -33,6 +33,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval of the checks for problems that count only if two checks in a row find them.
 const SLOW_INTERVAL: Duration = Duration::from_secs(10);
+/// The time that a rollout or a configuration manager gets to reload HAProxy after it has written a file.
+const RELOAD_DELAY: Duration = Duration::from_millis(2_500);
 /// HAProxy's output file is truncated beyond this size.
 const LOG_BYTES_MAX: u64 = 1 << 20;
 
@@ -56,6 +58,7 @@ pub fn spawn(setup: &Arc<Setup>, shared: &Arc<SharedState>) -> io::Result<JoinHa
         setup: Arc::clone(setup),
         shared: Arc::clone(shared),
         proxies: None,
+        outdated_since: None,
         slow_checks_due: Instant::now(),
         old_workers: BTreeMap::new(),
         stuck_worker: None,
@@ -69,6 +72,8 @@ struct Observer {
     shared: Arc<SharedState>,
     /// The last response, which stands while HAProxy gives none.
     proxies: Option<Proxies>,
+    /// Since when a file has been newer than the worker.
+    outdated_since: Option<Instant>,
     slow_checks_due: Instant,
     old_workers: BTreeMap<u32, Activity>,
     stuck_worker: Option<u32>,
@@ -173,7 +178,7 @@ impl Observer {
         }
     }
 
-    fn warning(&self, running: &Running, liveness: Liveness) -> Option<String> {
+    fn warning(&mut self, running: &Running, liveness: Liveness) -> Option<String> {
         let node = &self.setup.node;
         let socket = running.client.path().display();
         let reload = format!("run `baton resource reload {} haproxy`", self.shared.users.all().first()?.setup.group);
@@ -189,7 +194,11 @@ impl Observer {
                  {reload}, and restart HAProxy if this warning remains"
             ));
         }
-        if let Some(file) = outdated::changed_file(&self.setup, running) {
+        let changed = outdated::changed_file(&self.setup, running);
+        self.outdated_since = changed.as_ref().map(|_| self.outdated_since.unwrap_or_else(Instant::now));
+        if let Some(file) = changed
+            && self.outdated_since.is_some_and(|since| since.elapsed() >= RELOAD_DELAY)
+        {
             return Some(format!("{} on {node} has changed since HAProxy loaded it; {reload}", file.display()));
         }
         if self.setup.spec.backends_min > 0 && self.proxies.as_ref().is_some_and(Proxies::has_lost_all_servers) {
