@@ -10,6 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use rustix::mount::{MountFlags, mount};
 
 use crate::{
     process::Proc,
@@ -55,6 +56,13 @@ impl Booted {
         })?;
         fs::write(dir.join(INIT_PID_FILE), init.to_string())?;
         Ok((process, Self { name: machine.name.clone(), init }))
+    }
+
+    /// Makes a machine keep its files from one boot to the next.
+    pub fn keep_files(lab: &Lab, machine: &Machine) -> Result<()> {
+        let root = dir(lab, machine).join("root");
+        fs::create_dir_all(&root)?;
+        mount("tmpfs", &root, "tmpfs", MountFlags::empty(), None).context("cannot mount a machine's disk")
     }
 
     /// Returns a handle for a machine that has already booted.

@@ -15,6 +15,7 @@ pub mod burn;
 pub mod ceph;
 pub mod chaos;
 pub mod databases;
+pub mod differential;
 pub mod disk;
 pub mod evidence;
 pub mod example;

@@ -141,13 +141,7 @@ impl Proc {
 
     /// Returns the CPU time in nanoseconds and the resident memory in bytes, from proc(5).
     pub fn usage(&self) -> Result<(u64, u64)> {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", self.pid()))?;
-        let rest = stat.rsplit(')').next().unwrap_or_default();
-        let fields: Vec<&str> = rest.split_whitespace().collect();
-        let field = |i: usize| fields.get(i).and_then(|f| f.parse::<u64>().ok()).context("cannot parse /proc/PID/stat");
-        let (ticks, pages) = (field(11)? + field(12)?, field(21)?);
-        let (per_second, page) = (system_constant(libc::_SC_CLK_TCK)?, system_constant(libc::_SC_PAGESIZE)?);
-        Ok((ticks * (1_000_000_000 / per_second), pages * page))
+        usage(self.pid())
     }
 }
 
@@ -157,6 +151,17 @@ impl Drop for Proc {
             eprintln!("baton-lab: {error:#}");
         }
     }
+}
+
+/// Like [`Proc::usage`], for any process.
+pub fn usage(pid: u32) -> Result<(u64, u64)> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
+    let rest = stat.rsplit(')').next().unwrap_or_default();
+    let fields: Vec<&str> = rest.split_whitespace().collect();
+    let field = |i: usize| fields.get(i).and_then(|f| f.parse::<u64>().ok()).context("cannot parse /proc/PID/stat");
+    let (ticks, pages) = (field(11)? + field(12)?, field(21)?);
+    let (per_second, page) = (system_constant(libc::_SC_CLK_TCK)?, system_constant(libc::_SC_PAGESIZE)?);
+    Ok((ticks * (1_000_000_000 / per_second), pages * page))
 }
 
 fn system_constant(name: libc::c_int) -> Result<u64> {

@@ -33,7 +33,7 @@ fn run_every_kind(routed: bool) -> Result<()> {
 
 #[test]
 fn every_kind_of_fault_twice_on_a_network_pair() -> Result<()> {
-    let steps = 2 * pair::KINDS.len();
+    let steps = 2 * pair::schedule::KINDS.len();
     let passed = pair::run_chaos(Plan { seed: 2, from: 1, steps, time: Duration::from_secs(3_600), routed: false })?;
     ensure!(passed == steps, "{passed} episodes ran");
     Ok(())

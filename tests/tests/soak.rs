@@ -5,7 +5,8 @@ use std::{fs, time::Duration};
 use anyhow::{Result, ensure};
 use baton_lab::{
     baton::{Baton, Profile},
-    chaos::{commands, pair},
+    chaos::commands,
+    differential::{self, Mix},
     disk::{Disk, FrozenFilesystem},
     lock::Exclusive,
     oracle::{
@@ -49,9 +50,9 @@ fn network_pair_serves_and_reports_accurately() -> Result<()> {
 }
 
 #[test]
-fn a_network_pair_is_not_worse_than_keepalived() -> Result<()> {
+fn a_balancers_working_life_is_not_worse_than_with_keepalived() -> Result<()> {
     let _lock = Exclusive::take()?;
-    pair::run_differential(1, 1, pair::KINDS.len())
+    differential::run(&differential::Plan { seed: 1, mix: Mix::All, operations: 45, ..Default::default() })
 }
 
 #[test]

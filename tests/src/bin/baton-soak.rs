@@ -6,7 +6,7 @@ use std::{thread, time::Duration};
 
 use anyhow::{Result, anyhow, ensure};
 use baton_lab::{
-    chaos::pair,
+    differential::{self, Mix},
     lock::Exclusive,
     sites::exercise,
     soak::{self, Plan, Topology},
@@ -38,16 +38,31 @@ struct Arguments {
     /// How many sites with random traits get the standard exercise afterward
     #[arg(long, default_value_t = 5)]
     sites: u64,
-    /// Instead, compare a network pair with a keepalived pair in this many episodes
-    #[arg(long, value_name = "EPISODES")]
+    /// Instead, compare Baton with keepalived in this many operations of a balancer's working life
+    #[arg(long, value_name = "OPERATIONS")]
     differential: Option<usize>,
+    /// The kinds of those operations
+    #[arg(long, value_enum, default_value_t, requires = "differential")]
+    mix: Mix,
+    /// Run only the operations with these numbers
+    #[arg(long, value_delimiter = ',', requires = "differential")]
+    only: Vec<usize>,
+    /// Continue after an operation has broken a rule
+    #[arg(long, requires = "differential")]
+    keep_going: bool,
+    /// Spend this many minutes on shortening a schedule that has failed
+    #[arg(long, value_name = "MINUTES", default_value_t = 10, requires = "differential")]
+    shorten: u64,
 }
 
 fn main() -> Result<()> {
-    let Arguments { minutes, topology, seed, from, episodes, longest_fault, sites, differential } = Arguments::parse();
+    let arguments = Arguments::parse();
+    let Arguments { minutes, topology, seed, from, episodes, longest_fault, sites, mix, only, .. } = arguments;
     let _machine = Exclusive::take()?;
-    if let Some(episodes) = differential {
-        return pair::run_differential(seed, from, episodes);
+    if let Some(operations) = arguments.differential {
+        let shortening_time = Duration::from_secs(arguments.shorten.saturating_mul(60));
+        let keeps_going = arguments.keep_going;
+        return differential::run(&differential::Plan { seed, mix, operations, only, keeps_going, shortening_time });
     }
     let (time, longest_fault) = (Duration::from_secs(minutes.saturating_mul(60)), Duration::from_secs(longest_fault));
     let run = move |topology| {

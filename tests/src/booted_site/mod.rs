@@ -10,14 +10,22 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use crate::{
-    baton::Baton, booted::Booted, lock::Exclusive, managed::UNIT, manual::Manual, process::Proc, scene::Scene,
-    topology::Spec, wait,
+    baton::Baton,
+    booted::Booted,
+    lock::Exclusive,
+    managed::UNIT,
+    manual::Manual,
+    process::Proc,
+    scene::Scene,
+    topology::{Machine, Spec},
+    wait,
 };
 
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 pub const VIP: &str = "192.0.2.10";
 pub const NODES: [&str; 2] = ["lb1", "lb2"];
-const SETUP: &str = "mount -t bpf bpf sys/fs/bpf\nrm -rf etc/systemd/system/*.wants etc/baton var/lib/baton\n";
+const MOUNTS: &str = "mount -t bpf bpf sys/fs/bpf\n";
+const FIRST_BOOT: &str = "rm -rf etc/systemd/system/*.wants etc/baton var/lib/baton\n";
 /// A busy test machine stalls for longer than the shortest lease.
 pub const PATIENT: &str = r#"sed -i "s/^.cluster.$/&\ninterval = \"50ms\"\nlease = \"400ms\"/""#;
 
@@ -25,7 +33,7 @@ pub struct BootedSite {
     pub members: BTreeMap<String, Booted>,
     processes: BTreeMap<String, Proc>,
     pub scene: Scene,
-    _lock: Exclusive,
+    _lock: Option<Exclusive>,
 }
 
 impl BootedSite {
@@ -39,6 +47,13 @@ impl BootedSite {
 
     fn new(spec: Spec) -> Result<Self> {
         let lock = Exclusive::take()?;
+        let mut site = Self::unlocked(spec)?;
+        site._lock = Some(lock);
+        Ok(site)
+    }
+
+    /// Creates a site for a caller that holds the lab's lock.
+    pub fn unlocked(spec: Spec) -> Result<Self> {
         let builder = Scene::builder(Spec { backplanes: 1, ..spec })?.without_probe().watching(VIP.parse()?);
         let scene = builder.start(Box::new(Manual { lease: Duration::from_secs(1) }))?;
         let lab = &scene.lab;
@@ -58,7 +73,8 @@ impl BootedSite {
             machine
                 .ns
                 .ip(&format!("address add 10.0.0.{}/24 dev bp0\nroute add default via 192.0.2.31", machine.id))?;
-            let (process, booted) = Booted::boot(lab, machine, Path::new("/"), SETUP)?;
+            Booted::keep_files(lab, machine)?;
+            let (process, booted) = Booted::boot(lab, machine, Path::new("/"), &format!("{MOUNTS}{FIRST_BOOT}"))?;
             booted.write("/usr/bin/baton", 0o755, fs::read(Baton::binary()?)?)?;
             booted.write("/etc/systemd/system/baton.service", 0o644, UNIT)?;
             let server = format!("listen 80; listen [::]:80; keepalive_requests 1000000; return 200 {name};");
@@ -68,7 +84,7 @@ impl BootedSite {
             members.insert(name.clone(), booted);
             processes.insert(name.clone(), process);
         }
-        Ok(Self { members, processes, scene, _lock: lock })
+        Ok(Self { members, processes, scene, _lock: None })
     }
 
     /// Runs `baton cluster init` on lb1, and the command that it prints on the other members. Returns that command.
@@ -146,6 +162,28 @@ impl BootedSite {
         lab.network_faults().cut_off(member, &lab.networks())?;
         self.members.remove(member);
         self.processes.remove(member);
+        Ok(())
+    }
+
+    /// Stops a member's units in the order of a shutdown, and powers it off.
+    pub fn shut_down(&mut self, member: &str) -> Result<()> {
+        self.members[member].run(&[
+            "systemctl",
+            "--no-block",
+            "--job-mode=replace-irreversibly",
+            "start",
+            "exit.target",
+        ])?;
+        let process = self.processes.get_mut(member).context("the member is off")?;
+        wait::until(TIMEOUT, "a machine to shut down", || Ok(!process.is_running()))?;
+        self.power_off(member)
+    }
+
+    /// Boots a member that is off, without starting any unit. `additions` are those of [`Booted::boot`].
+    pub fn power_on(&mut self, member: &Machine, additions: &str) -> Result<()> {
+        let (process, booted) = Booted::boot(&self.scene.lab, member, Path::new("/"), &format!("{MOUNTS}{additions}"))?;
+        self.members.insert(member.name.clone(), booted);
+        self.processes.insert(member.name.clone(), process);
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use baton_netlink::{RequestSocket, link};
 
-use crate::{baton::Baton, scene::Scene, topology::Machine, wait};
+use crate::{baton::Baton, process, scene::Scene, topology::Machine, wait};
 
 /// A route guard exits at its next check after the agent has stopped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,16 +40,20 @@ impl Footprint {
         let machines: Vec<_> = scene.lab.voters().cloned().collect();
         for (voter, machine) in machines.iter().enumerate() {
             let agent = scene.system.process(voter).context("an agent is not running")?;
-            let process = PathBuf::from(format!("/proc/{}", agent.pid()));
-            let one = Self {
-                memory: agent.usage()?.1,
-                files: fs::read_dir(process.join("fd"))?.count(),
-                threads: fs::read_dir(process.join("task"))?.count(),
-                pins: count_pins(&Baton::bpffs(&scene.lab, machine), tunnel_index(machine)?)?,
-            };
-            peak = peak.max_with(one);
+            peak = peak.max_with(Self::of(agent.pid(), machine, &Baton::bpffs(&scene.lab, machine))?);
         }
         Ok(peak)
+    }
+
+    /// Measures the agent of one machine.
+    pub fn of(pid: u32, machine: &Machine, bpffs: &Path) -> Result<Self> {
+        let process = PathBuf::from(format!("/proc/{pid}"));
+        Ok(Self {
+            memory: process::usage(pid)?.1,
+            files: fs::read_dir(process.join("fd"))?.count(),
+            threads: fs::read_dir(process.join("task"))?.count(),
+            pins: count_pins(bpffs, tunnel_index(machine)?)?,
+        })
     }
 
     /// Returns the field-wise maximum.

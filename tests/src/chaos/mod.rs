@@ -4,7 +4,7 @@
 //! - [`inject`] injects and repairs the faults, and [`step`] checks the outcome of each.
 //! - [`leaks`] checks for leaked resources.
 //! - [`run`] executes a whole schedule, and [`report`] formats the results.
-//! - [`pair`] has the faults of two machines, and compares Baton with keepalived under them.
+//! - [`pair`] has the faults of two machines.
 //!
 //! `cargo xtask chaos` runs `baton-chaos`, a thin command-line wrapper around this module.
 

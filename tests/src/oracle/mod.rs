@@ -69,12 +69,12 @@ impl<T: Clone + Send + 'static> Sampler<T> {
         Ok(Self { samples, stop, thread: Some(thread) })
     }
 
-    fn between(&self, from: Nanos, to: Nanos) -> Vec<(Nanos, T)> {
+    pub(crate) fn between(&self, from: Nanos, to: Nanos) -> Vec<(Nanos, T)> {
         let samples = self.samples.lock().unwrap_or_else(PoisonError::into_inner);
         samples.iter().filter(|(at, _)| (from..=to).contains(at)).cloned().collect()
     }
 
-    fn forget(&self, before: Nanos) {
+    pub(crate) fn forget(&self, before: Nanos) {
         self.samples.lock().unwrap_or_else(PoisonError::into_inner).retain(|(at, _)| *at >= before);
     }
 }
@@ -138,7 +138,7 @@ impl Oracles {
         for Reports { node, name, serving } in &self.reports {
             let reports = serving.between(from, Nanos::MAX);
             answers += reports.len();
-            if let Some((at, reported)) = first_contradiction(&reports, &attempts, *node) {
+            if let Some((at, reported)) = first_contradiction(&reports, &attempts, *node, HONEST_WITHIN) {
                 let (after, client) = (Duration::from_nanos(at - from), if reported { "not served" } else { "served" });
                 bail!(
                     "{name} reported serving={reported} for 2 s while the client was {client} by it, after {after:.1?}"
@@ -156,17 +156,18 @@ impl Oracles {
     }
 }
 
-/// Finds the first period of [`HONEST_WITHIN`] throughout which the reports contradict the client.
-fn first_contradiction(
+/// Finds the first period of `within_ns` throughout which the reports contradict the client.
+pub(crate) fn first_contradiction(
     reports: &[(Nanos, bool)],
     attempts: &[(Nanos, Option<usize>)],
     node: usize,
+    within_ns: Nanos,
 ) -> Option<(Nanos, bool)> {
     let runs = reports.chunk_by(|one, next| one.1 == next.1 && next.0 - one.0 <= CONTINUOUS);
-    runs.flat_map(|run| run.iter().filter(move |(at, _)| at + HONEST_WITHIN <= run[run.len() - 1].0)).copied().find(
+    runs.flat_map(|run| run.iter().filter(move |(at, _)| at + within_ns <= run[run.len() - 1].0)).copied().find(
         |(start, reported)| {
             let first = attempts.partition_point(|(at, _)| at < start);
-            let within = &attempts[first..attempts.partition_point(|(at, _)| *at <= start + HONEST_WITHIN)];
+            let within = &attempts[first..attempts.partition_point(|(at, _)| *at <= start + within_ns)];
             let served = within.iter().filter(|(_, by)| *by == Some(node)).count();
             // Single connections may fail on a node that serves.
             !within.is_empty() && if *reported { served == 0 } else { 10 * served >= 9 * within.len() }
@@ -185,11 +186,15 @@ mod tests {
     #[test]
     fn a_report_may_lag_by_less_than_two_seconds() {
         let attempts = every(20, |ms| Some(usize::from(ms >= 3_000)));
-        assert_eq!(first_contradiction(&every(250, |ms| ms < 4_500), &attempts, 0), None);
-        assert_eq!(first_contradiction(&every(250, |ms| ms < 6_000), &attempts, 0), Some((3_000 * MILLISECOND, true)));
-        assert_eq!(first_contradiction(&every(250, |ms| ms >= 4_500), &attempts, 1), None);
+        assert_eq!(first_contradiction(&every(250, |ms| ms < 4_500), &attempts, 0, HONEST_WITHIN), None);
+        assert_eq!(
+            first_contradiction(&every(250, |ms| ms < 6_000), &attempts, 0, HONEST_WITHIN),
+            Some((3_000 * MILLISECOND, true))
+        );
+        assert_eq!(first_contradiction(&every(250, |ms| ms >= 4_500), &attempts, 1, HONEST_WITHIN), None);
         assert!(
-            first_contradiction(&every(250, |ms| ms >= 6_000), &attempts, 1).is_some_and(|(_, reported)| !reported)
+            first_contradiction(&every(250, |ms| ms >= 6_000), &attempts, 1, HONEST_WITHIN)
+                .is_some_and(|(_, reported)| !reported)
         );
     }
 }

@@ -2,11 +2,11 @@
 # Boots systemd as process 1 of a container on an overlay of this machine's own root: called in fresh mount, PID, UTS, IPC and
 # cgroup namespaces and in a network namespace of the test's, with an empty folder. A second argument is a script that adds to the
 # new root before it is entered; it is its working folder then. A third one is another root than this machine's. What the container writes
-# ends with it.
+# ends with it, unless a filesystem is mounted on the folder.
 set -e
 mount --make-rprivate /
-mount -t tmpfs tmpfs "$1"
-mkdir "$1/upper" "$1/work" "$1/root"
+mountpoint -q "$1" || mount -t tmpfs tmpfs "$1"
+mkdir -p "$1/upper" "$1/work" "$1/root"
 mount -t overlay overlay -o "lowerdir=${3:-/},upperdir=$1/upper,workdir=$1/work" "$1/root"
 cd "$1/root"
 mount -t proc proc proc
@@ -23,7 +23,7 @@ for device in null zero full random urandom tty; do
     touch "dev/$device"
     mount --bind "/dev/$device" "dev/$device"
 done
-mkdir dev/pts dev/shm old
+mkdir -p dev/pts dev/shm old
 # Process 1 and the bus, and nothing of what this machine would start.
 mkdir -p run/systemd/system run/systemd/system-generators
 for generator in usr/lib/systemd/system-generators/*; do

@@ -1,43 +1,31 @@
-//! Runs a schedule of faults on a network pair, alone or beside a keepalived pair with its defaults.
+//! Runs a schedule of faults on a network pair.
 
-mod schedule;
+pub mod schedule;
 
 use std::{
     fs, thread,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, ensure};
 use baton_host::clock;
 use baton_types::{ids::Nanos, time::nanos};
 
-pub use self::schedule::KINDS;
 use self::schedule::{Episode, Kind, Network, Role, schedule};
 use super::run::Plan;
 use crate::{
     baton::{Baton, Profile},
-    keepalived::Keepalived,
+    faults::NetworkFaults,
     lock::Exclusive,
     safety::Claimants,
     scene::Scene,
-    topology::{CLIENT_NETWORK, Spec, VIP4},
+    topology::{CLIENT_NETWORK, Lab, Spec, VIP4},
 };
 
 const PROBE_INTERVAL: Nanos = 5_000_000;
 const STEADY_TIMEOUT: Duration = Duration::from_secs(60);
-/// By how much Baton's outage may exceed keepalived's.
-const TOLERANCE: Duration = Duration::from_secs(1);
 /// One of two nodes that serve gives way within this time of any contact.
-const YIELDING_TIME: Duration = Duration::from_secs(1);
-
-/// What the client has seen in one episode.
-#[derive(Clone, Copy, Debug)]
-struct Outcome {
-    outage: Duration,
-    /// Whether two nodes answered before the first repair. keepalived briefly has two after most repairs.
-    had_two_owners: bool,
-    stalls: Duration,
-}
+pub const YIELDING_TIME: Duration = Duration::from_secs(1);
 
 /// Checks that a network pair has two owners only in a named risk, and is whole again after each episode. Returns the
 /// number of episodes.
@@ -48,106 +36,80 @@ pub fn run_chaos(plan: Plan) -> Result<usize> {
     let (began, mut passed) = (Instant::now(), 0);
     let episodes = schedule(seed).zip(1..).skip(plan.from.saturating_sub(1)).take(plan.steps);
     for (episode, number) in episodes.take_while(|_| began.elapsed() < plan.time) {
-        let outcome = run(&mut scene, network, &episode).with_context(|| {
+        let outage = run(&mut scene, network, &episode).with_context(|| {
             format!(
                 "episode {number} has failed: {episode:?}\n\
                  to reproduce: cargo xtask chaos --pair --seed {seed} --from {number} --steps 1"
             )
         })?;
-        eprintln!("{number}: {episode:?}: {:.2?}", outcome.outage);
+        eprintln!("{number}: {episode:?}: {outage:.2?}");
         passed += 1;
     }
     Ok(passed)
 }
 
-/// Also checks that its clients are never without service for much longer than keepalived's.
-pub fn run_differential(seed: u64, from: usize, episodes: usize) -> Result<()> {
-    let planned: Vec<_> = schedule(seed).zip(1..).skip(from.saturating_sub(1)).take(episodes).collect();
-    let network = Network::of(seed);
-    let run_all = |scene: &mut Scene| -> Result<Vec<Outcome>> {
-        let mut outcomes = Vec::new();
-        for (episode, number) in &planned {
-            outcomes.push(
-                run(scene, network, episode).with_context(|| format!("seed {seed}, episode {number}: {episode:?}"))?,
-            );
-        }
-        Ok(outcomes)
-    };
-    let (ours, theirs) = thread::scope(|scope| {
-        let control = scope.spawn(|| run_all(&mut keepalived_pair(network)?));
-        (baton_pair(network).and_then(|mut scene| run_all(&mut scene)), control.join())
-    });
-    let theirs = theirs.map_err(|_| anyhow!("the run with keepalived panicked"))?.context("with keepalived")?;
-    let mut worse = Vec::new();
-    for (((episode, number), ours), theirs) in planned.iter().zip(ours?).zip(theirs) {
-        let excess = ours.outage.saturating_sub(theirs.outage + TOLERANCE + ours.stalls);
-        let verdict = match episode.named_case() {
-            _ if excess.is_zero() => "not worse",
-            Some(case) if excess <= case.cost => case.name,
-            _ if theirs.had_two_owners => "keepalived had two owners",
-            _ => {
-                worse.push(number);
-                "WORSE"
-            }
-        };
-        eprintln!("{number}: {episode:?}: Baton {:.2?}, keepalived {:.2?}: {verdict}", ours.outage, theirs.outage);
+fn baton_pair(network: Network) -> Result<Scene> {
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("chaos-pair") })?.with_gateway()?;
+    build_network(&builder.lab, network)?;
+    let agents = Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1);
+    builder.probe_every(PROBE_INTERVAL).start(Box::new(agents))
+}
+
+pub fn build_network(lab: &Lab, network: Network) -> Result<()> {
+    match network {
+        Network::Switched => {}
+        Network::DistributedGateway => lab.network_faults().distribute_gateway(lab.gateway()?),
+        Network::NoFlooding => lab.network_faults().stop_flooding()?,
     }
-    ensure!(worse.is_empty(), "with seed {seed}, Baton was worse than keepalived in the episodes {worse:?}");
     Ok(())
 }
 
-fn lab(name: &str, network: Network) -> Result<crate::scene::Builder> {
-    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?.with_gateway()?;
-    match network {
-        Network::Switched => {}
-        Network::DistributedGateway => builder.lab.network_faults().distribute_gateway(builder.lab.gateway()?),
-        Network::NoFlooding => builder.lab.network_faults().stop_flooding()?,
-    }
-    Ok(builder.probe_every(PROBE_INTERVAL))
-}
-
-fn baton_pair(network: Network) -> Result<Scene> {
-    lab("chaos-pair", network)?
-        .start(Box::new(Baton::new(Profile::named("default")?).network_pair().with_drain_timeout(1)))
-}
-
-fn keepalived_pair(network: Network) -> Result<Scene> {
-    lab("chaos-vrrp", network)?.start(Box::new(Keepalived::default_setting().on_client_network()))
-}
-
-fn run(scene: &mut Scene, network: Network, episode: &Episode) -> Result<Outcome> {
+/// Returns the time for which the client was not served.
+fn run(scene: &mut Scene, network: Network, episode: &Episode) -> Result<Duration> {
     // A node that resumes an old epoch has a tenure that spans its absence, so the wire is the evidence.
     scene.claimants = Claimants::Any;
     let owner = scene.wait_until_steady(STEADY_TIMEOUT)?;
-    let changes = episode.0.iter().flat_map(|fault| [fault.time.start, fault.router_outage().end, fault.time.end]);
-    let mut instants: Vec<_> = changes.collect();
-    instants.sort_unstable();
-    instants.dedup();
     let began = clock::now();
-    for instant in instants {
+    for instant in episode.instants() {
         thread::sleep(Duration::from_nanos((began + nanos(instant)).saturating_sub(clock::now())));
         advance(scene, episode, owner, instant)?;
     }
-    // keepalived preempts only after its master-down interval.
-    thread::sleep(4 * scene.system.period());
     scene.wait_until_steady(STEADY_TIMEOUT)?;
     let ended = clock::now() - 4 * PROBE_INTERVAL;
-    if scene.system.lease().is_some() {
-        let overlap = scene.overlap(began, ended)?;
-        let allowed = if episode.has_named_risk(network) { nanos(YIELDING_TIME) } else { 0 };
-        ensure!(overlap.wire_ns <= allowed, "two nodes have answered: {overlap:?}\n{}", scene.system.logs());
+    let overlap = scene.overlap(began, ended)?;
+    let allowed = if episode.has_named_risk(network) { nanos(YIELDING_TIME) } else { 0 };
+    ensure!(overlap.wire_ns <= allowed, "two nodes have answered: {overlap:?}\n{}", scene.system.logs());
+    Ok(Duration::from_nanos(scene.probe.report(began, ended).lost * PROBE_INTERVAL))
+}
+
+/// Adds the network faults that an episode has at an instant.
+pub fn drop_frames(
+    faults: &NetworkFaults,
+    lab: &Lab,
+    episode: &Episode,
+    owner: usize,
+    instant: Duration,
+) -> Result<()> {
+    for fault in episode.0.iter().filter(|fault| fault.router_outage().contains(&instant)) {
+        faults.silence_gateway(lab)?;
+        if fault.kind != Kind::Gateway {
+            faults.cut_off(&lab.client()?.name, &[CLIENT_NETWORK])?;
+        }
     }
-    let first_repair = episode.0.iter().map(|fault| fault.time.end).min().unwrap_or_default();
-    Ok(Outcome {
-        outage: Duration::from_nanos(scene.probe.report(began, ended).lost * PROBE_INTERVAL),
-        had_two_owners: scene.overlap(began, began + nanos(first_repair))?.wire_ns > 0,
-        stalls: Duration::from_nanos(scene.stall.worst(began, ended)),
+    let mut active = episode.0.iter().filter(|fault| fault.time.contains(&instant));
+    active.try_for_each(|fault| match fault.kind {
+        Kind::PowerCut(role) | Kind::CutOff(role) | Kind::Pause(role) | Kind::Switch(role) => {
+            faults.cut_off(&lab.nodes[role.node(owner)].name, &lab.networks())
+        }
+        Kind::Backplane => faults.cut_off(&lab.nodes[0].name, &lab.backplanes()),
+        Kind::Filter => faults.pass_only_arp(&lab.nodes[0].name, &lab.nodes[1].name, &lab.networks()),
+        Kind::Crash(_) | Kind::Gateway => Ok(()),
     })
 }
 
 /// Begins and ends the faults of one instant.
 fn advance(scene: &mut Scene, episode: &Episode, owner: usize, instant: Duration) -> Result<()> {
-    let node = |role| if role == Role::Owner { owner } else { 1 - owner };
+    let node = |role: Role| role.node(owner);
     let ending = || episode.0.iter().filter(|fault| fault.time.end == instant).map(|fault| fault.kind);
     for kind in ending() {
         if let Kind::PowerCut(role) = kind {
@@ -155,23 +117,7 @@ fn advance(scene: &mut Scene, episode: &Episode, owner: usize, instant: Duration
         }
     }
     let lab = &scene.lab;
-    lab.network_faults().replace(|faults| {
-        for fault in episode.0.iter().filter(|fault| fault.router_outage().contains(&instant)) {
-            faults.silence_gateway(lab)?;
-            if fault.kind != Kind::Gateway {
-                faults.cut_off(&lab.client()?.name, &[CLIENT_NETWORK])?;
-            }
-        }
-        let mut active = episode.0.iter().filter(|fault| fault.time.contains(&instant));
-        active.try_for_each(|fault| match fault.kind {
-            Kind::PowerCut(role) | Kind::CutOff(role) | Kind::Pause(role) | Kind::Switch(role) => {
-                faults.cut_off(&lab.nodes[node(role)].name, &lab.networks())
-            }
-            Kind::Backplane => faults.cut_off(&lab.nodes[0].name, &lab.backplanes()),
-            Kind::Filter => faults.pass_only_arp(&lab.nodes[0].name, &lab.nodes[1].name, &lab.networks()),
-            Kind::Crash(_) | Kind::Gateway => Ok(()),
-        })
-    })?;
+    lab.network_faults().replace(|faults| drop_frames(faults, lab, episode, owner, instant))?;
     for kind in ending() {
         match kind {
             Kind::PowerCut(_) | Kind::Crash(_) => scene.system.start(&scene.lab)?,

@@ -1,20 +1,30 @@
 //! A seeded schedule of single and double faults for two machines, and the cases in which the manual says that
 //! keepalived serves longer.
 
-use std::{ops::Range, time::Duration};
+use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use crate::faults::ROUTER_FAILOVER;
 
 /// How long systemd takes to restart a daemon.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
+pub const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 /// A node, by its role before the episode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Owner,
     Standby,
+}
+
+impl Role {
+    /// Returns the index of the node that has the role.
+    pub const fn node(self, owner: usize) -> usize {
+        match self {
+            Self::Owner => owner,
+            Self::Standby => 1 - owner,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,6 +119,11 @@ pub struct NamedCase {
 }
 
 impl Episode {
+    /// Returns the times at which something changes, in order.
+    pub fn instants(&self) -> BTreeSet<Duration> {
+        self.0.iter().flat_map(|fault| [fault.time.start, fault.router_outage().end, fault.time.end]).collect()
+    }
+
     /// Returns for how long both faults last together.
     pub fn overlap(&self) -> Duration {
         let [first, second] = &self.0[..] else { return Duration::ZERO };
