@@ -27,6 +27,8 @@ pub const REFUSAL_MAX_NS: u64 = 36_000_000_000;
 const REJOIN_MAX_NS: u64 = 4_000_000_000;
 /// A lease that has grown slows down the barriers, a conclusion and each phase of a membership change.
 const RECOVERY_LEASES: u64 = 5;
+/// The weaker of two nodes that have run alone gives way after seven holds, and starts over if it is reloaded.
+const RIVALRY_LEASES: u64 = 14;
 /// The cluster is stable once nothing has changed for this long.
 const STEADY_NS: u64 = 400_000_000;
 const CHECK_INTERVAL_NS: u64 = 5_000_000;
@@ -39,7 +41,8 @@ impl World {
         let fenced = if self.pair.is_some() { 300 * self.timing.hold_ns() } else { 0 };
         let returned = if self.network_pair.is_some() { REJOIN_MAX_NS } else { fenced };
         let lease_ns = self.checker.newest().map_or(0, |state| state.longest_lease_ns());
-        let adapted = RECOVERY_LEASES * lease_ns.saturating_sub(self.timing.lease_ns);
+        let leases = RECOVERY_LEASES + if self.network_pair.is_some() { RIVALRY_LEASES } else { 0 };
+        let adapted = leases * lease_ns.saturating_sub(self.timing.lease_ns);
         let refused = returned + adapted + if self.checker.statistics.failed_starts > 0 { REFUSAL_MAX_NS } else { 0 };
         let unserved = self.recovery_problem();
         // A later failback is intentional, so groups that were once stable count as recovered.

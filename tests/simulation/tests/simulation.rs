@@ -108,6 +108,11 @@ fn a_backlog_of_probes_and_a_failover_delay_stay_within_their_bounds() {
 }
 
 #[test]
+fn rivals_with_the_longest_lease_reunite_despite_a_reload() {
+    assert_eq!(run_once(43_004_483, &Options::default(), false).violation, None);
+}
+
+#[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
     let summary = first_failing(first(), seeds, &options, threads(), |_| ());
