@@ -113,6 +113,11 @@ fn rivals_with_the_longest_lease_reunite_despite_a_reload() {
 }
 
 #[test]
+fn a_node_that_is_cut_off_during_an_extension_does_not_call_its_partners_group_down() {
+    assert_eq!(run_once(43_008_635, &Options::default(), false).violation, None);
+}
+
+#[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
     let summary = first_failing(first(), seeds, &options, threads(), |_| ());

@@ -315,9 +315,11 @@ impl NetworkTieBreaker {
             let declared = at.declaration.map(|partner| partner.assurance(at.longest_lease, at.partner_is_alone));
             declared.map_or_else(|| Terms::default().allowance(at.longest_lease), |it| it.allowance)
         };
+        // An extension outlasts the last answer by seconds.
+        let has_fresh_lease = self.lease.is_held(at) && !self.targets.have_ignored_requests(at.now);
         NetworkStatus {
             lacks_target: self.targets.is_missing(at.now),
-            reaches_target: self.lease.is_held(at) || !self.targets.has_been_silent(at.now),
+            reaches_target: has_fresh_lease || !self.targets.has_been_silent(at.now),
             partner_serves,
             blocking_answer: self
                 .watch

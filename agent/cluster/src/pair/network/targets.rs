@@ -152,7 +152,17 @@ impl Targets {
     }
 
     pub fn has_been_silent(&self, now: HardwareInstant) -> bool {
-        self.answered.is_none_or(|sent| now > sent + RELAXED_INTERVAL + FREQUENT_INTERVAL + self.response_time)
+        self.answered.is_none_or(|sent| now > sent + self.longest_pause())
+    }
+
+    /// Unlike silence, this is not true of targets that are rarely asked.
+    pub fn have_ignored_requests(&self, now: HardwareInstant) -> bool {
+        self.unanswered_since.is_some_and(|since| now > since + self.longest_pause())
+    }
+
+    /// The longest time between two answers while this node depends on them.
+    fn longest_pause(&self) -> Duration {
+        RELAXED_INTERVAL + FREQUENT_INTERVAL + self.response_time
     }
 
     pub fn is_reachable(&self, now: HardwareInstant) -> bool {
