@@ -111,6 +111,10 @@ impl Bundle {
             let was_managed = base.managed(path).is_some();
             let version = match entry.originals.get(&node) {
                 Some(original) if was_managed || entry.revision == self.number => original,
+                // The node was down for a change and for its undoing, so it keeps any edit of its own.
+                None if !entry.originals.is_empty() && was_managed && base.managed(path) == self.managed(path) => {
+                    continue;
+                }
                 _ if was_managed || entry.is_managed => &entry.version,
                 // The node never got the change that this entry undoes.
                 _ => continue,
@@ -180,6 +184,14 @@ mod tests {
         let later = Bundle { number: 31, ..first.clone() };
         assert_eq!(written(&later, &first), ["kept"; 3]);
         assert_eq!(written(&later, &Bundle::default()), ["new"; 3]);
+    }
+
+    #[test]
+    fn a_node_that_misses_a_change_and_its_revert_keeps_its_file() {
+        let (old, new) = (bundle(1, Some("old")), bundle(2, Some("new")));
+        let inverse = new.inverse(&old, String::new(), &[(NODES[0], bundle(0, Some("edited")))]);
+        assert_eq!(written(&inverse, &old), ["edited", "kept", "kept"]);
+        assert_eq!(written(&inverse, &new), ["edited", "old", "old"]);
     }
 
     #[test]
