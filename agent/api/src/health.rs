@@ -174,6 +174,7 @@ fn collect(status: &StatusReport) -> Vec<Problem> {
     derived.retain(|condition| !reported.iter().any(|known| known.is_same_as(condition)));
 
     let mut problems: Vec<Problem> = derived.into_iter().map(Problem::from).chain(reported).collect();
+    problems.retain(|problem| !members::is_due_to_change(status, &problem.condition));
     for problem in &mut problems {
         if problem.severity == Severity::Critical && spares_its_group(status, problem) {
             problem.condition.severity = Severity::Warning;

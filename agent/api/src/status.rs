@@ -24,6 +24,7 @@ pub use self::{
 };
 use crate::{health::Problem, risks::Risk};
 use baton_migration::MigrationStatus;
+use baton_placement::Ineligibility;
 use baton_protocol::quorum::Quorum;
 use baton_types::{
     health::Condition,
@@ -131,10 +132,22 @@ impl StatusReport {
         self.migration.as_ref().filter(|migration| migration.trial)
     }
 
-    /// Returns the risks that do not end with a reload which is in progress.
+    /// Returns the risks that do not end with a reload or a cutover which is in progress.
     pub fn lasting_risks(&self) -> impl Iterator<Item = &Risk> {
-        let is_reloading = |node: &String| self.voters.iter().any(|member| member.name == *node && member.reloading);
-        self.risks.iter().filter(move |risk| risk.nodes.is_empty() || !risk.nodes.iter().all(is_reloading))
+        let is_busy = |node: &String| {
+            let is_held = self.groups.iter().any(|group| group.has_obstacle(node, Ineligibility::StartingOrStopping));
+            let mut members = self.voters.iter().filter(|member| member.name == *node);
+            members.any(|member| member.reloading || (is_held && self.is_migrating(member)))
+        };
+        self.risks.iter().filter(move |risk| risk.nodes.is_empty() || !risk.nodes.iter().all(is_busy))
+    }
+
+    /// Whether a member is taking the steps of a cutover or a rollback. It reports a step that keeps failing.
+    pub fn is_migrating(&self, member: &VoterStatus) -> bool {
+        let Some(migration) = self.migration.as_ref().filter(|_| member.liveness == Liveness::Alive) else {
+            return false;
+        };
+        if member.me { !migration.progress.is_finished() } else { migration.unfinished.contains(&member.name) }
     }
 
     /// The group with this name.

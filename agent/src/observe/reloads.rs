@@ -1,10 +1,10 @@
-//! Tells a reload from the other times at which a member's agent is not ready. A member that reloads keeps its lease,
-//! and takes a group over as soon as its new agent runs, so the status does not warn about it.
+//! Tells a reload from the other times at which a member's agent is not ready. A member that reloads keeps sending
+//! heartbeats, and takes a group over as soon as its new agent runs, so the status does not warn about it.
 
 use std::collections::BTreeMap;
 
 use baton_cluster::{
-    ids::{MILLISECOND, Nanos, Role, VoterId},
+    ids::{MILLISECOND, Nanos, VoterId},
     message::Veto,
 };
 use baton_serving::{
@@ -19,7 +19,7 @@ pub const RELOAD_TIME: Nanos = 4_000 * MILLISECOND;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sight {
     Ready,
-    /// Its heartbeats arrive and it holds its lease, but its agent is not ready.
+    /// Its heartbeats arrive, but its agent is not ready.
     Between,
     Absent,
 }
@@ -61,21 +61,20 @@ impl Reloads {
 impl Component for Reloads {
     fn update(&mut self, context: &mut Context<'_>) {
         let snapshot = context.snapshot;
-        let was_reloaded = !snapshot.core.settings().adopted.is_empty();
-        for (member, voter) in &snapshot.config().shared.voters {
+        for member in snapshot.config().shared.voters.keys() {
             // A new agent has yet to get the reports of the others.
-            let first = if was_reloaded || *member != snapshot.me() { Phase::Ready } else { Phase::Away };
+            let is_starting = *member == snapshot.me() && !snapshot.datapath.was_reloaded;
+            let first = if is_starting { Phase::Away } else { Phase::Ready };
             let phase = self.0.entry(*member).or_insert(first);
-            *phase = phase.after(sight(snapshot, *member, voter.role), context.now);
+            *phase = phase.after(sight(snapshot, *member), context.now);
         }
     }
 }
 
-fn sight(snapshot: &Snapshot, member: VoterId, role: Role) -> Sight {
+fn sight(snapshot: &Snapshot, member: VoterId) -> Sight {
     let core = &snapshot.core;
     let is_me = member == snapshot.me();
-    let holds_lease = if is_me { snapshot.holds_lease() } else { snapshot.peer(member).holds_lease };
-    if (!is_me && !snapshot.receives_heartbeats(member)) || (role == Role::Node && !holds_lease) {
+    if !is_me && !snapshot.receives_heartbeats(member) {
         return Sight::Absent;
     }
     let has_joined = is_me || core.state().incarnation(member) == Some(snapshot.peer(member).incarnation);
@@ -101,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_ready_member_that_keeps_its_lease_reloads_and_only_briefly() {
+    fn only_a_ready_member_that_keeps_sending_heartbeats_reloads_and_only_briefly() {
         assert!(is_reloading(&[Ready, Between, Between]));
         assert!(!is_reloading(&[Ready, Between, Ready]));
         assert!(!is_reloading(&[Between]), "it is starting");

@@ -39,8 +39,8 @@ const READERS_MAX: usize = 1_024;
 const BUILD_INTERVAL: Duration = Duration::from_millis(20);
 /// How soon the observers see a change that is not news.
 const IDLE_INTERVAL: Duration = Duration::from_secs(4);
-/// How long a status waits for the adoption of this node's groups after a reload.
-const ADOPTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a status waits for an election, or for the adoption of this node's groups after a reload.
+const SETTLING_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -188,10 +188,10 @@ impl Reporter {
         }
     }
 
-    /// Returns the present facts. An agent that has just been reloaded finds its groups running within a moment,
-    /// and until then would report an outage that no client has.
+    /// Returns the present facts, once what takes only a moment is over. That is an election, or the time that a
+    /// reloaded agent needs to find its groups running.
     async fn settled_facts(&mut self) -> Option<Arc<Facts>> {
-        let deadline = Instant::now() + ADOPTION_TIMEOUT;
+        let deadline = Instant::now() + SETTLING_TIMEOUT;
         loop {
             in_time(self.node.snapshot()).await.ok()?;
             let facts = self.catch_up()?;
@@ -200,7 +200,9 @@ impl Reporter {
                 snapshot.owned_epoch(group) == Some(*epoch) && facts.group(group).state == Service::Starting
             });
             let is_new = snapshot.now() < snapshot.datapath.started + RELOAD_TIME;
-            if !(is_adopting && is_new) || Instant::now() >= deadline {
+            let quorum = snapshot.core.quorum();
+            let is_electing = quorum.has_majority() && !quorum.is_held();
+            if !(is_electing || (is_adopting && is_new)) || Instant::now() >= deadline {
                 return Some(facts);
             }
             sleep_until(Instant::now() + BUILD_INTERVAL).await;

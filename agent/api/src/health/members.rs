@@ -36,9 +36,7 @@ pub(super) fn problems(status: &StatusReport) -> Vec<Condition> {
         }
         found.extend(operator_requests(member));
         // A risk is listed under the first obstacle, and a mismatch is the least likely cause.
-        if !is_rolling_out(status) {
-            found.extend(mismatch(member));
-        }
+        found.extend(mismatch(member));
     }
     found
 }
@@ -63,7 +61,7 @@ fn absence(member: &VoterStatus) -> Condition {
 fn faults(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
     let name = &member.name;
     let mut found = Vec::new();
-    if let Some(error) = &member.connect_error {
+    if let Some(error) = member.connect_error.as_ref().filter(|_| !member.reloading) {
         let cause = format!("{name} sends heartbeats but is not connected: {error}");
         found.push(member_problem(name, &catalog::MEMBER_DISCONNECTED, cause));
     }
@@ -98,9 +96,14 @@ fn partitions(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
     found
 }
 
-/// Whether the members differ because they install a revision one at a time. One that cannot do so reports that.
-fn is_rolling_out(status: &StatusReport) -> bool {
-    status.voters.iter().any(|member| member.installing && member.liveness == Liveness::Alive)
+/// Whether a problem only shows that the members make a change one at a time. One that cannot do so reports that.
+pub(super) fn is_due_to_change(status: &StatusReport, problem: &Condition) -> bool {
+    let (code, mut members) = (&*problem.code, status.voters.iter());
+    if [catalog::CONFIGURATION_MISMATCH.code, catalog::RUNTIME_STATE_DIFFERS.code].contains(&code) {
+        members.any(|member| member.installing && member.liveness == Liveness::Alive)
+    } else {
+        code == catalog::NO_FORWARDING.code && members.any(|member| status.is_migrating(member))
+    }
 }
 
 fn mismatch(member: &VoterStatus) -> Option<Condition> {

@@ -6,6 +6,7 @@ use crate::{
     risks,
     status::{AddressConflict, LeaseStatus, Liveness, PairStatus, ProbeStatus, VoterStatus},
 };
+use baton_migration::progress::{Progress, Side};
 use baton_placement::Ineligibility;
 use baton_telemetry::run::RunState;
 use baton_types::{health::catalog, ids::Role};
@@ -385,7 +386,28 @@ fn a_reload_and_a_rollout_are_no_problem_while_they_last() {
     });
     let installing = health(|r| {
         differing(r);
+        let reloaded_first = catalog::RUNTIME_STATE_DIFFERS.about("web", "HAProxy differs between the nodes");
+        r.conditions = vec![Problem::reported(reloaded_first, "v2")];
         r.voters[0].installing = true;
     });
     assert_eq!([reloading.level(), installing.level()], [Level::Ok; 2]);
+}
+
+#[test]
+fn a_cutover_holds_a_standby_without_a_warning_until_that_member_has_finished() {
+    let level = |unfinished: &[&str]| {
+        let progress = Progress::initial(Side::Baton);
+        let migration = serde_json::json!({
+            "old_daemon": "keepalived", "trial": false, "progress": progress, "unfinished": unfinished,
+            "probes": [], "blockers": [], "holders": {}, "since_wall_ns": 0, "events": [],
+        });
+        let health = health(|r| {
+            r.groups[0].candidates.clear();
+            r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::StartingOrStopping]);
+            r.conditions = vec![Problem::reported(catalog::NO_FORWARDING.on_machine("v2", "cannot forward"), "v2")];
+            r.migration = serde_json::from_value(migration.clone()).unwrap();
+        });
+        health.level()
+    };
+    assert_eq!([level(&["v2"]), level(&[])], [Level::Ok, Level::Degraded]);
 }

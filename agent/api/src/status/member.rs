@@ -62,7 +62,7 @@ pub struct VoterStatus {
     /// but cannot commit anything.
     #[serde(default)]
     pub disk_hangs: bool,
-    /// Whether the member's agent is being replaced, while the member keeps its lease.
+    /// Whether the member's agent is being replaced, while its heartbeats continue.
     #[serde(default)]
     pub reloading: bool,
     /// Whether the member has yet to install the newest revision.

@@ -53,6 +53,7 @@ pub struct KernelDatapath {
     timing: Timing,
     incarnation: Incarnation,
     started: Nanos,
+    was_reloaded: bool,
     /// The previous agent's restart helper, until the adoption ends.
     restart_helper: Option<HelperConnection>,
     /// What the core has last put into the heartbeats.
@@ -82,6 +83,7 @@ impl KernelDatapath {
             timing: config.shared.timing,
             incarnation: parts.incarnation,
             started,
+            was_reloaded: restart_helper.is_some(),
             restart_helper,
             advertised: None,
         }
@@ -103,6 +105,7 @@ impl KernelDatapath {
         let state = DatapathState {
             now: clock::now(),
             started: self.started,
+            was_reloaded: self.was_reloaded,
             digest: self.heartbeats.digest.load(Relaxed),
             enforcement: self.kernel.enforcement(),
             acknowledges_heartbeats: self.kernel.acknowledges_heartbeats(),

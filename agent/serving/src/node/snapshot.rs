@@ -25,6 +25,8 @@ pub struct DatapathState {
     pub now: Nanos,
     /// When the agent started.
     pub started: Nanos,
+    /// Whether the agent has taken over from a predecessor without an interruption.
+    pub was_reloaded: bool,
     /// The configuration digest in this member's heartbeats.
     pub digest: u32,
     pub enforcement: baton_kernel::Enforcement,
