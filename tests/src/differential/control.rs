@@ -177,7 +177,21 @@ impl Keepalived {
         }
         if matches!(operation, Operation::Faults(_) | Operation::Overload) {
             thread::sleep(MASTER_DOWN_INTERVAL);
+            self.repair()?;
         }
+        Ok(())
+    }
+
+    /// After two masters, the clients can keep the wrong MAC address until an operator restarts keepalived.
+    fn repair(&self) -> Result<()> {
+        let is_served = || Ok(self.balancers.clients.iter().all(|clients| clients.server().is_some()));
+        if wait::until(2 * MASTER_DOWN_INTERVAL, "keepalived to serve", is_served).is_ok() {
+            return Ok(());
+        }
+        for node in self.balancers.running_nodes() {
+            self.balancers.run(node, "systemctl restart keepalived")?;
+        }
+        thread::sleep(MASTER_DOWN_INTERVAL);
         Ok(())
     }
 }

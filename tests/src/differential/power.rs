@@ -72,7 +72,11 @@ impl Balancers {
         machine.ns.ip(NETWORK_DOWN)?;
         self.network_up(&machine)?;
         fs::create_dir_all(&data)?;
-        self.machines.power_on(&machine, &format!("mount --mkdir --bind {} var/lib/baton\n", data.display()))?;
+        let additions = format!(
+            "mount --mkdir --bind {} var/lib/baton\nmkdir dev/net\nmknod dev/net/tun c 10 200\n",
+            data.display()
+        );
+        self.machines.power_on(&machine, &additions)?;
         let link = self.root_link(member);
         if link.is_symlink() {
             fs::remove_file(&link)?;

@@ -82,6 +82,12 @@ impl Promise {
                 self.may_break = true;
                 self.allowance += TOLERANCE;
             }
+            // The command warns that the owner is the first to try the change.
+            Apply(Change::FailingCheck) if world.condition == Some(Condition::StandbyOff) => {
+                self.has_disruption = true;
+                self.may_break = true;
+                self.allowance += TOLERANCE;
+            }
             Migrate => self.hides_owner = true,
             Overload => {
                 self.hides_owner = true;
