@@ -1,12 +1,7 @@
 //! Follows the how-to pages on the quick start's cluster, and checks what a client sees.
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::{
-    lock::Exclusive,
-    topology::{CLIENT_NETWORK, Spec},
-    wait,
-};
-use serde_json::Value;
+use baton_lab::{lock::Exclusive, topology::CLIENT_NETWORK, wait};
 
 use super::{
     TIMEOUT,
@@ -32,7 +27,7 @@ struct Reader {
 
 impl Reader {
     fn new(name: &'static str, page: &str) -> Result<Self> {
-        let mut site = Site::new(Spec::standard(name), QUICK_START)?;
+        let mut site = Site::pair(name, QUICK_START)?;
         site.run_until("systemctl enable")?;
         for node in NODES {
             site.members[node].write("/etc/nginx/conf.d/node.conf", 0o644, NGINX)?;
@@ -197,29 +192,6 @@ fn a_client_reaches_a_new_vip_a_routed_vip_and_a_virtual_mac() -> Result<()> {
     reader.finish()
 }
 
-#[test]
-fn two_plain_machines_fail_over() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    let page = include_str!("../../../docs/how-to/two-plain-machines.md");
-    let mut site = Site::new(Spec { arbiter: false, ..Spec::standard("two-plain") }, page)?;
-    site.scene.lab.add_gateway()?;
-    site.run_until("systemctl enable")?;
-    for member in site.members.values() {
-        wait::until(TIMEOUT, "the nodes to form a healthy pair", || {
-            // The command fails until the cluster has formed.
-            let Ok(status) = member.run(&["baton", "status", "--json"]) else { return Ok(false) };
-            let pair = &serde_json::from_str::<Value>(&status)?["pair"];
-            let is_healthy = member.run(&["baton", "status"]).is_ok_and(|status| status.contains("Health: OK"));
-            Ok(is_healthy && pair["alone"].is_null() && pair["may_fence"] == true)
-        })
-        .with_context(|| format!("{:?}\n{}", member.run(&["baton", "status"]), member.journal("baton")))?;
-    }
-    let owner = site.pinged_node()?;
-    site.scene.lab.network_faults().cut_off(NODES[owner], &site.scene.lab.networks())?;
-    ensure!(site.pinged_node()? != owner, "the VIP did not fail over");
-    ensure_only_exempt_blocks_remain("two-plain-machines", site.remaining.as_slice())
-}
-
 // Support: hosts, real: nftables
 // Tested: Creating a cluster and a switchover, behind the manual's rules.
 #[test]
@@ -232,7 +204,7 @@ fn the_quick_start_works_behind_the_nftables_rules() -> Result<()> {
         "table inet filter {{\nchain input {{\ntype filter hook input priority 0; policy drop;\n\
          iifname lo accept\nip protocol icmp accept\ntcp flags & (syn | ack) != syn accept\n{rules}}}\n}}\n"
     );
-    let mut site = Site::new(Spec::standard("nftables"), QUICK_START)?;
+    let mut site = Site::pair("nftables", QUICK_START)?;
     for member in site.scene.lab.voters() {
         member.ns.run_with_input("nft", &["-f", "-"], &table)?;
     }

@@ -77,7 +77,6 @@ fn a_fenced_pair_is_created_resized_and_recovered() -> Result<()> {
     let fencing = include_str!("../../../docs/how-to/fencing.md").replace("db1", "lb1").replace("db2", "lb2");
     let mut fencing = Page::commands(&fencing);
     let site = &mut Site::new(Spec::standard("fenced-pair"), "")?;
-    site.scene.lab.add_gateway()?;
     let controllers = [controller(site, 1)?, controller(site, 2)?];
     // The simulator supports no newer cipher suite.
     site.run("lb1", &page.take("baton cluster init")?.replace("lanplus=1", "lanplus=1,cipher=3"))?;
@@ -125,7 +124,7 @@ fn a_connection_through_the_nat_router_survives_a_move() -> Result<()> {
     let adapt = |text: &str| text.replace("\"wan\"", "\"front0\"").replace("eth2", "bp0");
     let text = adapt(include_str!("../../../docs/how-to/nat-router.md"));
     let (mut page, sysctls) = (Page::new(&text), super::page::blocks(&text, &["text"]).concat());
-    let site = &mut Site::new(Spec::standard("nat-router"), QUICK_START)?;
+    let site = &mut Site::pair("nat-router", QUICK_START)?;
     let path = site.scene.lab.dir().path().join("inside.net");
     let inside = NetNs::new(path.clone())?;
     inside.ip("link add name switch up type bridge\naddress add 198.51.100.50/24 dev switch\n")?;

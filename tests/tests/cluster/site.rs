@@ -36,6 +36,11 @@ pub struct Site {
 }
 
 impl Site {
+    /// Creates the two machines that most pages need.
+    pub fn pair(name: &str, page: &str) -> Result<Self> {
+        Self::new(Spec { arbiter: false, ..Spec::standard(name) }, page)
+    }
+
     pub fn new(spec: Spec, page: &str) -> Result<Self> {
         let builder = Scene::builder(Spec { arbiter_probes: true, backplanes: 1, backends: 1, ..spec })?;
         let scene =
@@ -57,6 +62,7 @@ impl Site {
             members.insert(machine.name.clone(), booted);
             processes.push(process);
         }
+        lab.add_gateway()?;
         Ok(Self {
             remaining: page::blocks(page, &["sh"]).into_iter(),
             members,
@@ -107,16 +113,6 @@ impl Site {
             return Ok(String::new());
         }
         let member = self.members.get(machine).with_context(|| format!("unknown machine {machine}"))?;
-        if script.contains("systemctl enable --now baton") {
-            // A busy test machine stalls for longer than the default lease, which would cause
-            // failovers.
-            member.run(&[
-                "sed",
-                "-i",
-                r#"s/^profile = .*/interval = "20ms"\nlease = "1s"/"#,
-                "/etc/baton/baton.toml",
-            ])?;
-        }
         if !["baton cluster init", "baton member add"].iter().any(|command| script.starts_with(command)) {
             let output = member.run(&["sh", "-ec", &script.replace("TOKEN", &self.token)]);
             let invitation = || self.members["lb1"].run(&["cat", "/root/init.log"]).unwrap_or_default();

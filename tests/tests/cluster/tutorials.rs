@@ -7,16 +7,18 @@ use baton_lab::{lock::Exclusive, topology::Spec, wait};
 use super::{
     TIMEOUT,
     page::{QUICK_START, TUTORIAL},
-    site::Site,
+    site::{NODES, Site},
 };
 
-/// Checks that the page's last block reports a failover away from `node`.
-fn finish_with_failover_from(mut site: Site, node: &str) -> Result<()> {
-    let last = site.remaining.next().context("the page has no further block")?;
-    ensure!(site.remaining.next().is_none(), "the test does not run the page's last blocks");
+/// Cuts a node off, and checks that the page's next block reports the failover.
+fn fail_over_from(site: &mut Site, node: usize) -> Result<()> {
+    site.wait_for_health("OK")?;
+    site.scene.lab.network_faults().cut_off(NODES[node], &site.scene.lab.networks())?;
+    ensure!(site.pinged_node()? != node, "the VIP did not fail over");
+    let block = site.remaining.next().context("the page has no further block")?;
     wait::until(TIMEOUT, "the failover in the events", || {
-        let events = site.run_block(&last)?;
-        Ok(events.lines().any(|line| line.contains(&format!("{node} -> ")) && line.contains("unreachable")))
+        let events = site.run_block(&block)?;
+        Ok(events.lines().any(|line| line.contains(&format!("{} -> ", NODES[node])) && line.contains("unreachable")))
     })
 }
 
@@ -31,16 +33,22 @@ fn the_quick_start_works_as_printed() -> Result<()> {
     site.run_until("baton move")?;
     ensure!(site.pinged_node()? != first, "the VIP did not move");
 
-    let owner = site.scene.lab.nodes[1 - first].name.clone();
-    site.scene.lab.network_faults().cut_off(&owner, &site.scene.lab.networks())?;
-    ensure!(site.pinged_node()? == first, "the VIP did not fail over");
-    finish_with_failover_from(site, &owner)
+    fail_over_from(&mut site, 1 - first)?;
+    site.scene.lab.network_faults().heal()?;
+    site.wait_for_health("OK")?;
+    site.run_until("systemctl enable")?;
+    wait::until(TIMEOUT, "the arbiter to vote", || {
+        Ok(site.run("lb1", "cat /root/init.log")?.contains("voting member"))
+    })?;
+    site.wait_for_health("OK   Quorum: 3/3")?;
+    ensure!(site.remaining.next().is_none(), "the test does not run the page's last blocks");
+    Ok(())
 }
 
 #[test]
 fn the_haproxy_tutorial_works_as_printed() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let mut site = Site::new(Spec::standard("tutorial"), TUTORIAL)?;
+    let mut site = Site::pair("tutorial", TUTORIAL)?;
     site.run_until("systemctl enable")?;
     site.wait_for_health("OK")?;
     let first = site.run_until("curl")?;
@@ -50,15 +58,9 @@ fn the_haproxy_tutorial_works_as_printed() -> Result<()> {
     site.wait_for_http_from("lb1")?;
 
     site.run_until("baton config apply")?;
-    site.wait_for_health("OK")?;
-    site.run_until("touch")?;
-    site.wait_for_http_from("lb2")?;
-    site.wait_for_health("DEGRADED")?;
-    site.run_until("rm ")?;
-    site.wait_for_health("OK")?;
-    site.wait_for_http_from("lb2")?;
-
-    site.scene.lab.network_faults().cut_off("lb2", &site.scene.lab.networks())?;
-    site.wait_for_http_from("lb1")?;
-    finish_with_failover_from(site, "lb2")
+    site.wait_for_http_from("new-lb1")?;
+    fail_over_from(&mut site, 0)?;
+    site.wait_for_http_from("new-lb2")?;
+    ensure!(site.remaining.next().is_none(), "the test does not run the page's last blocks");
+    Ok(())
 }

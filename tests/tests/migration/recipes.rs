@@ -77,6 +77,7 @@ impl Recipe {
 
 // Support: services, real: nginx
 // Tested: A switchover that keeps a connection, a crash and a hang.
+// Not tested: TLS.
 #[test]
 fn nginx_drains_restarts_after_a_crash_and_fails_over_when_it_hangs() -> Result<()> {
     let site = BootedSite::with_arbiter("nginx")?;
@@ -98,6 +99,7 @@ fn nginx_drains_restarts_after_a_crash_and_fails_over_when_it_hangs() -> Result<
 
 // Support: services, real: Unbound
 // Tested: DNS over UDP and TCP after a switchover and a crash.
+// Not tested: Recursion, and other servers.
 #[test]
 fn unbound_answers_from_the_vip_after_a_switchover_and_a_crash() -> Result<()> {
     let site = BootedSite::with_arbiter("dns")?;
@@ -122,6 +124,7 @@ fn unbound_answers_from_the_vip_after_a_switchover_and_a_crash() -> Result<()> {
 
 // Support: services, imitated: Kubernetes API server
 // Tested: Switchover and crash. nginx stands in, unless `BATON_KUBE_APISERVER` names the real program.
+// Not tested: kubeadm, kubelets, network plugins and watches.
 #[test]
 fn the_kubernetes_api_is_served_after_a_switchover_and_a_crash() -> Result<()> {
     let site = BootedSite::with_arbiter("kube")?;

@@ -1,4 +1,4 @@
-//! The named risks (docs/how-to/two-plain-machines.md), which alone excuse two owners. They are judged
+//! The named risks (docs/concepts/network-tie-breaker.md), which alone excuse two owners. They are judged
 //! from the modeled network and machines, and never from what an agent believes.
 
 use baton_cluster::{

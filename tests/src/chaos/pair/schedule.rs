@@ -110,7 +110,7 @@ impl Network {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Episode(pub Vec<Fault>);
 
-/// A case under "Where keepalived serves longer" in docs/how-to/two-plain-machines.md.
+/// A case under "Where keepalived serves longer" in docs/concepts/network-tie-breaker.md.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamedCase {
     pub name: &'static str,
@@ -179,7 +179,7 @@ mod tests {
 
     #[test]
     fn the_manual_names_every_excuse_and_no_single_fault_has_one() {
-        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/two-plain-machines.md");
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/concepts/network-tie-breaker.md");
         let manual = std::fs::read_to_string(page).unwrap();
         let (_, section) = manual.split_once("## Where keepalived serves longer").unwrap();
         for episode in schedule(1).take(500) {

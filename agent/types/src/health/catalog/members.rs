@@ -209,7 +209,7 @@ declare! {
         kind: ProblemKind::TieBreaker,
         has_own_event: true,
         examples: &["both nodes had run alone when contact returned"],
-        manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
+        manual: "See [After both nodes have run alone](../concepts/network-tie-breaker.md#after-both-nodes-have-run-alone).",
         ..Declaration::WARNING
     };
     SPLIT_BRAIN = Declaration {

@@ -106,7 +106,7 @@ declare! {
         code: "revision_discarded",
         has_own_event: true,
         examples: &["the cluster has discarded … that lb2 accepted while it ran alone"],
-        manual: "See [After both nodes have run alone](../how-to/two-plain-machines.md#after-both-nodes-have-run-alone).",
+        manual: "See [After both nodes have run alone](../concepts/network-tie-breaker.md#after-both-nodes-have-run-alone).",
         ..Declaration::WARNING
     };
     ROLLOUT_STUCK = Declaration {
