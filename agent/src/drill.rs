@@ -1,7 +1,7 @@
 //! The agent's part in `baton drill`: it measures as a client, or simulates a fault of its node.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use crate::{
 use baton_api::drill;
 use baton_cluster::ids::Incarnation;
 use baton_config::duration;
-use baton_host::{pause, tasks};
+use baton_host::{lock, pause, tasks};
 use baton_probe::Meter;
 use baton_rollout::{
     drill::{DrillRequest, Fault},
@@ -49,16 +49,16 @@ impl Drills {
                 return Ok(MemberReply::Listeners(baton_probe::listeners(&self.store.config())?));
             }
             DrillRequest::Read => {
-                let measurement = self.meter().as_ref().and_then(Meter::read);
+                let measurement = lock(&self.meter).as_ref().and_then(Meter::read);
                 return measurement.map(MemberReply::Measurement).context("its measurement has ended");
             }
             DrillRequest::Measure { target, limit_ns } => {
                 let is_vip = self.store.config().shared.vip_addresses().any(|vip| vip == target.address);
                 ensure!(is_vip, "{} is not a VIP", target.address);
                 ensure!(baton_probe::responds(target).await, "{target} gets no response");
-                *self.meter() = Some(Meter::start(target, Duration::from_nanos(limit_ns).min(LENGTH_MAX))?);
+                *lock(&self.meter) = Some(Meter::start(target, Duration::from_nanos(limit_ns).min(LENGTH_MAX))?);
             }
-            DrillRequest::Finish => *self.meter() = None,
+            DrillRequest::Finish => *lock(&self.meter) = None,
             DrillRequest::Simulate { fault, length_ns, incarnation } => {
                 self.check_tolerance(incarnation).await?;
                 let (what, successor) = match fault {
@@ -72,10 +72,6 @@ impl Drills {
             }
         }
         Ok(MemberReply::Done)
-    }
-
-    fn meter(&self) -> MutexGuard<'_, Option<Meter>> {
-        self.meter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     async fn check_tolerance(&self, incarnation: Incarnation) -> Result<()> {

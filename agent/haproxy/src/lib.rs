@@ -19,13 +19,6 @@ pub mod sources;
 pub mod tracker;
 pub mod worker;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-/// Poisoning is ignored, because the end of a thread is reported on its own.
-pub fn lock<T: ?Sized>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// Passes a text to every parser, for the fuzzer.
 pub fn parse_with_all(text: &str) {
     response::Info::parse(text).release();

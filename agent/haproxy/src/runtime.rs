@@ -9,10 +9,11 @@ use std::{
         unix::net::UnixStream,
     },
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use baton_host::lock;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     fs::{Mode, OFlags},
@@ -96,7 +97,7 @@ impl Client {
 
     /// Returns whether the last response came from a socket that the path no longer leads to.
     pub fn is_displaced(&self) -> bool {
-        self.last_responsive().as_ref().is_some_and(|file| file.is_displaced)
+        lock(&self.last_responsive).as_ref().is_some_and(|file| file.is_displaced)
     }
 
     /// Sends a command, or several separated by `;`, and returns the response.
@@ -155,7 +156,7 @@ impl Client {
             }
         }
         if !answer.is_empty() {
-            *self.last_responsive() = Some(file);
+            *lock(&self.last_responsive) = Some(file);
         }
         let answer =
             String::from_utf8(answer).unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
@@ -170,16 +171,12 @@ impl Client {
         let at_path = || SocketFile::open(&self.path)?.connect();
         match at_path() {
             Err(error) if has_no_listener(&error) => {
-                let Some(earlier) = self.last_responsive().clone() else { return Err(error) };
+                let Some(earlier) = lock(&self.last_responsive).clone() else { return Err(error) };
                 // The error about the path is the one that an operator can act on.
                 SocketFile { is_displaced: true, ..earlier }.connect().or(Err(error))
             }
             result => result,
         }
-    }
-
-    fn last_responsive(&self) -> MutexGuard<'_, Option<SocketFile>> {
-        self.last_responsive.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

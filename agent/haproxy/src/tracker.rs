@@ -12,13 +12,12 @@ use tracing::warn;
 
 use crate::{
     changes::{Ledger, Part},
-    lock,
     runtime::RuntimeError,
     schedule,
     sources::{Absent, Certificates, List, Origin, Servers, Source, lists},
     worker::Worker,
 };
-use baton_host::workers;
+use baton_host::{lock, workers};
 
 /// The costs in the unit of [`schedule`].
 const QUERY_COST: usize = 400;

@@ -3,17 +3,14 @@
 //! Linux wakes a real-time thread on the CPU where it last ran, even if another one is idle. A service that is bound
 //! to that CPU cannot move away, and is interrupted each time.
 
-use std::{
-    fs,
-    sync::{Mutex, PoisonError},
-};
+use std::{fs, sync::Mutex};
 
 use rustix::{
     process::{Pid, getpid},
     thread::{CpuSet, sched_getaffinity, sched_setaffinity},
 };
 
-use crate::realtime;
+use crate::{lock, realtime};
 
 /// The CPUs that each service is bound to, by a name that its caller chooses.
 static BOUND: Mutex<Vec<(String, CpuSet)>> = Mutex::new(Vec::new());
@@ -41,7 +38,7 @@ pub fn avoid(service: &str, process: Option<u32>) {
     // The main thread is never restricted, so it shows what the operator has allowed.
     let Ok(allowed) = sched_getaffinity(Some(getpid())) else { return };
     let of_threads = process.into_iter().flat_map(threads).filter_map(|thread| sched_getaffinity(Some(thread)).ok());
-    let mut bound = BOUND.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut bound = lock(&BOUND);
     let was_restricted = !bound.is_empty();
     bound.retain(|(name, _)| name != service);
     bound.extend(of_threads.filter(|cpus| is_bound(cpus, &allowed)).map(|cpus| (service.to_owned(), cpus)));

@@ -30,3 +30,8 @@ pub mod wrap;
 pub fn name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
+
+/// Locks a mutex. Poisoning is ignored, because a panic either ends the agent or is reported by [`workers`].
+pub fn lock<T: ?Sized>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
+}

@@ -6,16 +6,11 @@
 //! kernel-parameters.txt). Because that disturbs other workloads, it is enabled for only a few
 //! seconds, however long the start takes.
 
-use std::{
-    fs, io,
-    path::Path,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fs, io, path::Path, sync::Mutex, time::Duration};
 
 use tracing::debug;
 
-use crate::tasks;
+use crate::{lock, tasks};
 
 const SYSFS_PATH: &str = "/sys/kernel/rcu_expedited";
 /// Any nonzero value enables the setting. This value lets an agent recognize what an earlier agent
@@ -55,7 +50,7 @@ pub fn clean_up() {
 }
 
 fn adjust_count(delta: i32) {
-    let mut count = COUNT.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut count = lock(&COUNT);
     *count = count.saturating_add_signed(delta);
     if let Err(error) = set_expedited(Path::new(SYSFS_PATH), *count > 0) {
         debug!(%error, "cannot change rcu_expedited");

@@ -8,7 +8,7 @@ use std::{
     io,
     net::{IpAddr, SocketAddr, TcpListener, TcpStream},
     sync::{
-        Arc, Condvar, Mutex, MutexGuard, PoisonError,
+        Arc, Condvar, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
         mpsc::Sender,
     },
@@ -23,7 +23,7 @@ use super::{
     message::{HELLO_BYTES_MAX, Request, Response, Welcome, decode, decode_hello},
     ports::{self, Ends, PortTest},
 };
-use baton_host::causes::causes;
+use baton_host::{causes::causes, lock};
 use baton_types::ids::Role;
 
 /// The maximum number of concurrent connections, authenticated or not. Further connections are
@@ -72,10 +72,6 @@ pub struct JoinServer {
     connections: AtomicUsize,
     deadline: Instant,
     events: Sender<JoinEvent>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl JoinServer {

@@ -29,10 +29,12 @@ use tracing::error;
 use crate::{
     bpf::object::{EXITS, PROCESS_EXIT, WATCHED, program_error},
     error::{KernelError, map_error},
-    lock,
 };
-use baton_host::process::{Process, wait};
 use baton_host::realtime;
+use baton_host::{
+    lock,
+    process::{Process, wait},
+};
 
 const TRACEPOINT: &str = "sched_process_exit";
 

@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use baton_host::lock;
 use baton_types::{
     gate::{Electorate, GateRole},
     ids::{Epoch, Incarnation, Nanos},
@@ -12,7 +13,7 @@ use baton_types::{
 
 use crate::{
     DisplacedProgram, ExitMonitor, Flow, Hook, Interface, KernelConfig, KernelError, LateSyns, Tables, VipRow,
-    attachments::Attachments, host, lock, maps::GateMaps, nftables::NftablesGate,
+    attachments::Attachments, host, maps::GateMaps, nftables::NftablesGate,
 };
 
 /// What enforces the lease on a machine's client-facing interfaces.

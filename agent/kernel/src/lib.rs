@@ -26,8 +26,6 @@ mod start;
 mod tables;
 mod unload;
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
 pub use adopt::{adopt, adopt_memory, open_for_helper};
 pub use attachments::{Chain, DisplacedProgram, Hook, Mechanism};
 pub use bpf::{features::Features, test_run};
@@ -43,11 +41,6 @@ pub use tables::{
     Tables, Tenures, inspect,
 };
 pub use unload::unload;
-
-/// Locks a mutex and ignores poisoning. No state in this crate is left inconsistent by a panic.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
 
 #[cfg(test)]
 mod tests {

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     net::SocketAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     thread,
     time::Duration,
 };
@@ -17,7 +17,7 @@ use tokio::{
 };
 
 use crate::{NeighborProbe, TIMEOUT, responds, silence::Silence};
-use baton_host::{clock, tasks};
+use baton_host::{clock, lock, tasks};
 use baton_rollout::drill::{Measurement, Target};
 use baton_types::time::nanos;
 
@@ -54,7 +54,7 @@ struct Shared(Arc<Mutex<Observations>>);
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Observations> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -4,12 +4,12 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
 };
 
-use baton_host::clock;
+use baton_host::{clock, lock};
 use baton_types::ids::{MILLISECOND, Nanos};
 
 const SECOND: Nanos = 1_000 * MILLISECOND;
@@ -90,7 +90,7 @@ impl DiskHealth {
     pub(super) fn record_if_full(&self, what: &str, failure: Option<&io::Error>) -> bool {
         let full = |e: &io::Error| matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
         let wait = failure.filter(|error| full(error));
-        let mut known = self.full();
+        let mut known = lock(&self.full);
         if let Some(error) = wait
             && known.is_none()
         {
@@ -103,10 +103,6 @@ impl DiskHealth {
         }
         *known = wait.map(|error| format!("cannot write {what} to {}: {error}", self.dir.display()));
         wait.is_some()
-    }
-
-    fn full(&self) -> MutexGuard<'_, Option<String>> {
-        self.full.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether the current write to the Raft log has taken longer than [`HUNG_AFTER`].
@@ -129,7 +125,7 @@ impl DiskHealth {
                 waits / SECOND
             ));
         }
-        let full = self.full().clone()?;
+        let full = lock(&self.full).clone()?;
         Some(format!("{full}; free disk space soon, because the agent exits when its existing Raft log files are full"))
     }
 }

@@ -20,13 +20,9 @@ mod tie_breaker;
 pub mod types;
 mod votes;
 
-use std::{
-    collections::BTreeSet,
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
+use baton_host::lock;
 use tokio::{sync::watch, task::AbortHandle, time::timeout};
 
 use self::{
@@ -233,7 +229,7 @@ impl Quorum {
 
     /// Returns the replicated state and the index of the last applied entry.
     pub fn state(&self) -> (State, Index) {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = lock(&self.view);
         (view.state.clone(), view.applied.map_or(0, |id| id.index))
     }
 

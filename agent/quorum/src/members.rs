@@ -5,8 +5,9 @@
 //! ([`baton_protocol::entry::Entry::Voters`]) and has no influence on them. openraft performs each
 //! change through joint consensus.
 
-use std::{collections::BTreeSet, sync::PoisonError};
+use std::collections::BTreeSet;
 
+use baton_host::lock;
 use openraft::{ChangeMembers, EntryPayload, Membership};
 use serde::{Deserialize, Serialize};
 
@@ -44,7 +45,7 @@ impl Members {
     /// Returns the newest membership in a log, whether or not it is committed.
     pub fn from_log(log: &Log, view: &SharedAppliedState) -> Self {
         let (mut newest, applied) = {
-            let view = view.lock().unwrap_or_else(PoisonError::into_inner);
+            let view = lock(&view);
             (view.membership.clone(), view.applied.map(|id| id.index))
         };
         log.for_each_entry_after(applied, |entry| {

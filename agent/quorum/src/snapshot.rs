@@ -5,11 +5,11 @@
 //! magic [u8; 7] | version u8 | crc32c u32 | metadata length u32 | metadata JSON | state JSON
 //! ```
 
-use baton_host::files::AtomicFile;
+use baton_host::{files::AtomicFile, lock};
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use super::types::{Snapshot, SnapshotMeta};
@@ -78,7 +78,7 @@ impl SnapshotFile {
 
     /// The newest snapshot.
     pub fn current(&self) -> Option<Snapshot> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = lock(&self.current);
         current.as_ref().map(|stored| Snapshot {
             meta: stored.meta.clone(),
             snapshot: Box::new(io::Cursor::new(stored.data.to_vec())),
@@ -88,9 +88,9 @@ impl SnapshotFile {
     /// Durably stores a snapshot, unless the current one is newer. `version` is the format of
     /// `data`. Blocks on the disk.
     pub fn store(&self, meta: SnapshotMeta, version: Version, data: Vec<u8>) -> Result<(), SnapshotError> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = lock(&self.writing);
         {
-            let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+            let current = lock(&self.current);
             let covers = |stored: &StoredSnapshot| stored.meta.last_log_id > meta.last_log_id || stored.meta == meta;
             if current.as_ref().is_some_and(covers) {
                 return Ok(());
@@ -100,7 +100,7 @@ impl SnapshotFile {
         encode(&stored)
             .and_then(|bytes| AtomicFile::durable(&self.path).write(bytes))
             .map_err(|source| SnapshotError::Io { path: self.path.clone(), source })?;
-        *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Some(stored);
+        *lock(&self.current) = Some(stored);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::{
     io::Cursor,
     path::Path,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -19,7 +19,7 @@ use super::{
     snapshot::{self, SnapshotError, SnapshotFile},
     types::{Applied, LogEntry, LogId, Snapshot, SnapshotMeta, StorageError, StoredMembership, TypeConfig},
 };
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 use baton_protocol::{entry::Entry, state::State};
 use baton_types::ids::Index;
 
@@ -173,7 +173,7 @@ impl StateMachine {
         let index = meta.last_log_id.map_or(0, |id| id.index);
         let view =
             AppliedState { state: state.clone(), applied: meta.last_log_id, membership: meta.last_membership.clone() };
-        *self.view.lock().unwrap_or_else(PoisonError::into_inner) = view;
+        *lock(&self.view) = view;
         self.emit(AppliedEvent::Restored { index, state: Box::new(state) });
         Ok(())
     }
@@ -201,7 +201,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), StorageError> {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = lock(&self.view);
         Ok((view.applied, view.membership.clone()))
     }
 
@@ -211,7 +211,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         I::IntoIter: OptionalSend,
     {
         self.wait_for_room().await;
-        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut view = lock(&self.view);
         let mut all = Vec::new();
         for LogEntry { log_id, payload } in entries {
             let index = log_id.index;
@@ -240,7 +240,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let view = lock(&self.view).clone();
         SnapshotBuilder { view, snapshot_store: self.snapshot_store.clone() }
     }
 

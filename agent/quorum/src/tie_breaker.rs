@@ -5,10 +5,11 @@
 //! therefore needs both nodes while they are a pair, and one node while it is alone.
 
 use std::sync::{
-    Arc, Mutex, MutexGuard, PoisonError,
+    Arc, Mutex,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use baton_host::lock;
 use openraft::EntryPayload;
 use tokio::{
     sync::{Notify, RwLock, RwLockReadGuard},
@@ -86,7 +87,7 @@ impl TieBreaker {
 
     /// Returns which node runs alone and the nodes' incarnations, as of the end of the log.
     pub fn pair_state(&self) -> TieBreakerState {
-        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let view = lock(&self.view);
         self.log.pair_state(&view.state, view.applied.map(|id| id.index))
     }
 
@@ -123,7 +124,7 @@ impl TieBreaker {
     pub fn withholds_from(&self, peer: VoterId) -> bool {
         self.may_split && {
             let pair = self.pair_state();
-            let was_alone = self.view.lock().unwrap_or_else(PoisonError::into_inner).state.alone.is_some();
+            let was_alone = lock(&self.view).state.alone.is_some();
             pair.partner(self.me).is_some_and(|partner| partner != peer) && (was_alone || self.is_held_in(&pair))
         }
     }
@@ -154,7 +155,7 @@ impl TieBreaker {
     }
 
     fn is_held_in(&self, pair: &TieBreakerState) -> bool {
-        let mut pending_claim = self.pending_claim();
+        let mut pending_claim = lock(&self.pending_claim);
         if self.is_alone_in(pair) {
             *pending_claim = None;
             return true;
@@ -163,10 +164,6 @@ impl TieBreaker {
         *pending_claim = pending_claim
             .filter(|(other, start)| pair.partner(self.me) == Some(*other) && *start == pair.incarnation(*other));
         pending_claim.is_some()
-    }
-
-    fn pending_claim(&self) -> MutexGuard<'_, Option<(VoterId, Incarnation)>> {
-        self.pending_claim.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Responds for the tie-breaker to a local Raft request, once the entries up to `upto` are on
@@ -223,7 +220,7 @@ impl TieBreaker {
             if !yields() {
                 return None;
             }
-            *self.pending_claim() = None;
+            *lock(&self.pending_claim) = None;
         }
         Some(guard)
     }
@@ -248,7 +245,7 @@ impl TieBreaker {
         if pair.incarnation(other) != incarnation {
             return Err(TieBreakerError::PeerRestarted);
         }
-        *self.pending_claim() = Some((other, incarnation));
+        *lock(&self.pending_claim) = Some((other, incarnation));
         Ok(())
     }
 }

@@ -1,7 +1,8 @@
 //! The requests for votes that have no answer yet. The core starts no election while one is on its way.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
+use baton_host::lock;
 use baton_types::ids::VoterId;
 
 #[derive(Debug, Default)]
@@ -22,7 +23,7 @@ impl AwaitedVotes {
     }
 
     fn voters(&self) -> MutexGuard<'_, Vec<VoterId>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -4,13 +4,13 @@
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 
 /// How often to check whether an earlier call has returned.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -79,7 +79,7 @@ impl BlockingCalls {
     }
 
     fn enter(&self, what: &'static str) -> Result<(), CallInProgress> {
-        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.0);
         match *current {
             Some(other) => Err(other),
             None => {
@@ -94,7 +94,7 @@ struct CallGuard(BlockingCalls);
 
 impl Drop for CallGuard {
     fn drop(&mut self) {
-        *self.0.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *lock(&self.0.0) = None;
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::Duration,
@@ -19,6 +19,7 @@ use super::{
     output::{self, OutputFile},
 };
 use baton_host::{
+    lock,
     process::{Account, ExitReason, Identity, Launch, Process, launch, wait},
     secrets,
     tasks::spawn_blocking,
@@ -149,13 +150,13 @@ impl CommandRunner {
 
 impl RunnerState {
     fn lock_unless_canceled(&self, dropped: &AtomicBool) -> io::Result<MutexGuard<'_, Option<Arc<Process>>>> {
-        let current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let current = lock(&self.current);
         if dropped.load(SeqCst) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(current) }
     }
 
     /// Removes the record of a process that has exited, unless the next command has replaced it.
     fn forget(&self, process: &Arc<Process>) {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = lock(&self.current);
         if current.take_if(|current| Arc::ptr_eq(current, process)).is_some() {
             drop(fs::remove_file(&self.record));
         }

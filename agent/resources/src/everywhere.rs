@@ -9,7 +9,7 @@
 mod tests;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
@@ -17,6 +17,7 @@ use super::{
     Capabilities, Context, Health, HealthEvent, NodeService, Notifier, Reloadable, Resource, ResourceError,
     ResourceInfo, Restartable, ServiceHealth, Standby, StandbyMode, Timeouts, Work,
 };
+use baton_host::lock;
 
 /// The monitor interval for a kind that otherwise only reports events. On a standby, nothing else
 /// would restart the service.
@@ -45,7 +46,7 @@ struct SharedServiceState(Arc<Mutex<ServiceState>>);
 
 impl SharedServiceState {
     fn lock(&self) -> MutexGuard<'_, ServiceState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     fn replace(&self, state: ServiceState) -> ServiceState {

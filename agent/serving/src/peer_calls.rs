@@ -1,9 +1,6 @@
 //! Lets a task await the reply to a request in an [`Exchange`].
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{sync::Mutex, time::Duration};
 
 use tokio::sync::oneshot;
 
@@ -12,7 +9,7 @@ use baton_cluster::{
     ids::VoterId,
     time::Instant,
 };
-use baton_host::clock;
+use baton_host::{clock, lock};
 
 /// The calls of one kind that wait for a reply of type `R`.
 #[derive(Debug)]
@@ -46,7 +43,7 @@ impl<R> PeerCalls<R> {
 
     /// Passes a reply to the call that waits for it, if there is one.
     pub fn deliver(&self, from: VoterId, number: u64, reply: R) {
-        let Some(mut request) = self.lock().record(from, number, reply) else { return };
+        let Some(mut request) = lock(&self.exchange).record(from, number, reply) else { return };
         if let Some(reply) = request.replies.remove(&from) {
             // The caller may have stopped waiting.
             request.context.send(reply).ok();
@@ -54,15 +51,10 @@ impl<R> PeerCalls<R> {
     }
 
     fn begin(&self, peer: VoterId, timeout: Duration, caller: oneshot::Sender<R>) -> Result<u64, Full> {
-        let mut exchange = self.lock();
+        let mut exchange = lock(&self.exchange);
         // Calls that timed out or were canceled must not count toward the limit.
         exchange.end_if(|request| request.context.is_closed());
         exchange.begin(Instant::from_nanos(clock::now()), timeout, [peer], caller)
-    }
-
-    /// Poisoning is ignored, because a panic cannot leave the exchange inconsistent.
-    fn lock(&self) -> MutexGuard<'_, Exchange<oneshot::Sender<R>, R>> {
-        self.exchange.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -3,10 +3,11 @@
 use std::{
     collections::BTreeMap,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::Duration,
 };
 
+use baton_host::lock;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -206,7 +207,7 @@ impl HandoverInbox {
 
     /// Poisoning is ignored, because a panic cannot leave the list inconsistent.
     fn lock(&self) -> MutexGuard<'_, Received> {
-        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.received)
     }
 }
 

@@ -17,7 +17,7 @@ mod units;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
 use anyhow::Result;
@@ -33,7 +33,7 @@ use baton_cluster::{
     ids::{GroupId, VoterId},
 };
 use baton_config::{Config, OldDaemon};
-use baton_host::workers;
+use baton_host::{lock, workers};
 use baton_migration::{
     Survey,
     history::Journal,
@@ -134,7 +134,7 @@ impl Migration {
     }
 
     fn known(&self) -> MutexGuard<'_, Knowledge> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 
     /// Changes the record, if the change reaches the disk.

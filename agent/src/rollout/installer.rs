@@ -1,13 +1,9 @@
 //! Performs the steps of an installation. [`baton_cluster::rollout::installer`] decides which.
 
-use std::{
-    collections::BTreeSet,
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result};
+use baton_host::lock;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
@@ -164,7 +160,7 @@ impl<'a> Attempt<'a> {
             }
             Step::ResumeGroups => self.resume_groups(&record.baseline),
             Step::RecordLoaded => {
-                *rollouts.installed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&self.target));
+                *lock(&rollouts.installed) = Some(Arc::clone(&self.target));
                 info!(revision = record.installation.number, "configuration installed");
                 rollouts.blocking(|this| this.journal.set(record)).await?;
             }

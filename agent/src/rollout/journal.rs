@@ -5,7 +5,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
+    sync::Mutex,
 };
 
 use anyhow::{Context as _, Result};
@@ -17,7 +17,7 @@ use baton_cluster::{
     rollout::{Contents, Record, StartVerdict, WantedFile},
 };
 use baton_config::Config;
-use baton_host::files::AtomicFile;
+use baton_host::{files::AtomicFile, lock};
 use baton_rollout::{
     bundle::{Bundle, FileVersion},
     document, install,
@@ -100,13 +100,13 @@ impl Journal {
     }
 
     pub(super) fn get(&self) -> Progress {
-        self.progress.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.progress).clone()
     }
 
     pub(super) fn set(&self, progress: Progress) -> Result<()> {
         let written = AtomicFile::durable(&self.path).mode(0o600).write(serde_json::to_vec(&progress)?);
         written.with_context(|| format!("cannot write {}", self.path.display()))?;
-        *self.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
+        *lock(&self.progress) = progress;
         Ok(())
     }
 

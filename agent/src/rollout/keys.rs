@@ -1,11 +1,9 @@
 //! Performs the steps of a key rotation on this member's key file.
 
-use std::{
-    path::PathBuf,
-    sync::{Arc, PoisonError},
-};
+use std::{path::PathBuf, sync::Arc};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use baton_host::lock;
 
 use super::Rollouts;
 use baton_cluster::{entry::Rotation, rollout::KeyPhase};
@@ -83,7 +81,7 @@ impl Rollouts {
     }
 
     fn change_key(&self, change: impl FnOnce(&ClusterKey) -> Result<ClusterKey>) -> Result<()> {
-        let _guard = self.key_lock.lock().unwrap_or_else(PoisonError::into_inner);
+        let _guard = lock(&self.key_lock);
         let (path, key) = self.key_file()?;
         Ok(change(&key)?.replace(&path)?)
     }

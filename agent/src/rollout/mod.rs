@@ -15,7 +15,7 @@ mod transfer;
 
 use std::{
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use anyhow::{Result, anyhow, bail, ensure};
@@ -39,7 +39,7 @@ use baton_cluster::{
     time::Instant,
 };
 use baton_config::Config;
-use baton_host::{clock, tasks::spawn_blocking, workers};
+use baton_host::{clock, lock, tasks::spawn_blocking, workers};
 use baton_rollout::{
     admin_key::{AdminKey, Permit},
     document,
@@ -197,7 +197,7 @@ impl Rollouts {
     }
 
     fn running(&self) -> Arc<Config> {
-        let (active, installed) = (self.store.config(), self.installed.lock().unwrap_or_else(PoisonError::into_inner));
+        let (active, installed) = (self.store.config(), lock(&self.installed));
         installed.clone().filter(|installed| installed.digest == active.digest).unwrap_or(active)
     }
 

@@ -7,7 +7,7 @@ use std::{
     io::{self, BufRead as _, Read as _, Write as _},
     path::{Path, PathBuf},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU64, Ordering},
         mpsc::{Receiver, SyncSender, sync_channel},
     },
@@ -24,7 +24,7 @@ use super::{
     record::{FailoverRecord, PhaseName},
 };
 use crate::absence;
-use baton_host::{clock, workers};
+use baton_host::{clock, lock, workers};
 use baton_protocol::{entry::Cause, service::Change};
 use baton_types::{
     ids::{Epoch, GroupId, Nanos},
@@ -131,7 +131,7 @@ impl History {
     pub fn add(&self, event: impl Into<Event>) {
         let mut event = event.into();
         let event = {
-            let mut state = self.state();
+            let mut state = lock(&self.0.state);
             state.last_seq += 1;
             event.set_seq(state.last_seq);
             state.stats.count(&event);
@@ -150,7 +150,7 @@ impl History {
 
     /// Returns the events in memory whose sequence number is greater than `since`, oldest first.
     pub fn since(&self, since: u64) -> Vec<Arc<Event>> {
-        self.state().kept.iter().filter(|event| event.seq() > since).cloned().collect()
+        lock(&self.0.state).kept.iter().filter(|event| event.seq() > since).cloned().collect()
     }
 
     /// Subscribes to new events. To miss none, subscribe first, then call [`Self::since`], and skip
@@ -160,7 +160,7 @@ impl History {
     }
 
     pub fn stats(&self) -> Stats {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         let mut stats = state.stats.clone();
         let now = Instant::from_nanos(clock::now());
         for (id, counter) in &mut state.downtime {
@@ -174,7 +174,7 @@ impl History {
 
     /// Starts the downtime counters of those groups that have none at zero.
     pub fn track_groups<'a>(&self, groups: impl IntoIterator<Item = &'a GroupId>) {
-        let mut state = self.state();
+        let mut state = lock(&self.0.state);
         for group in groups {
             state.downtime.entry(group.clone()).or_default();
         }
@@ -182,12 +182,12 @@ impl History {
 
     /// Updates the downtime counter of a group.
     pub(super) fn count_downtime(&self, now: Instant, group: GroupId, change: &Change) {
-        self.state().downtime.entry(group).or_default().apply(now, change);
+        lock(&self.0.state).downtime.entry(group).or_default().apply(now, change);
     }
 
     /// Returns how long ago this member recorded that `owner` got a group in `epoch`.
     pub fn age_of_epoch(&self, group: &str, epoch: Epoch, owner: &str) -> Option<Duration> {
-        let state = self.state();
+        let state = lock(&self.0.state);
         let mut records = state.kept.iter().filter_map(|event| event.failover());
         let record = records
             .rfind(|it| it.epoch == epoch && it.group.as_deref() == Some(group) && it.to.as_deref() == Some(owner))?;
@@ -198,11 +198,6 @@ impl History {
     /// Returns the counter of the recorder's dropped inputs.
     pub(super) fn dropped_inputs(&self) -> Arc<AtomicU64> {
         self.0.dropped.clone()
-    }
-
-    fn state(&self) -> std::sync::MutexGuard<'_, HistoryState> {
-        // A panic elsewhere leaves at most one event uncounted, so the state is still usable.
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -46,6 +46,12 @@ const MECHANISMS: [Mechanism; 7] = [
         examples: &["\"ms\" | \"msec\" => 1,", "format!(\"{ms}ms\")"],
     },
     Mechanism {
+        home: "host/src/lib.rs",
+        helper: "baton_host::lock",
+        is_copy: |line| line.contains(".lock().unwrap_or_else("),
+        examples: &["self.0.lock().unwrap_or_else(PoisonError::into_inner)"],
+    },
+    Mechanism {
         home: "host/src/url.rs",
         helper: "baton_host::url",
         is_copy: |line| contains_any(line, &["\"://\"", "\"http://\"", "\"https://\""]),

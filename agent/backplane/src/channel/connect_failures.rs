@@ -5,11 +5,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
     time::{Duration, Instant},
 };
 
 use super::handshake::HandshakeError;
+use baton_host::lock;
 use baton_types::ids::VoterId;
 
 /// Shorter failures, such as a restart of the peer, are not reported.
@@ -33,7 +34,7 @@ pub(super) struct ConnectFailures(Mutex<BTreeMap<usize, LinkFailure>>);
 
 impl ConnectFailures {
     fn links(&self) -> MutexGuard<'_, BTreeMap<usize, LinkFailure>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 
     /// Records a failed attempt.

@@ -6,12 +6,13 @@
 use std::{
     io,
     sync::{
-        Mutex, PoisonError,
+        Mutex,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
+use baton_host::lock;
 use bytes::{Buf, Bytes, BytesMut};
 use snow::StatelessTransportState;
 use tokio::{net::TcpStream, sync::Notify, time::timeout};
@@ -81,7 +82,7 @@ impl Link {
         if self.closed.load(Relaxed) {
             return false;
         }
-        let mut out = self.send_queue.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut out = lock(&self.send_queue);
         if out.stuck || out.buffer.len() + message.len() > QUEUE_BYTES_MAX {
             out.stuck = true;
             self.close();
@@ -151,7 +152,7 @@ impl Link {
             end = self.read(received, receive) => end,
             end = self.write() => end,
             () = self.closing.notified() => {
-                if self.send_queue.lock().unwrap_or_else(PoisonError::into_inner).stuck { DisconnectReason::Stuck } else { DisconnectReason::Replaced }
+                if lock(&self.send_queue).stuck { DisconnectReason::Stuck } else { DisconnectReason::Replaced }
             }
         };
         self.close();
@@ -162,14 +163,14 @@ impl Link {
         loop {
             self.data_queued.notified().await;
             loop {
-                if self.send_queue.lock().unwrap_or_else(PoisonError::into_inner).buffer.is_empty() {
+                if lock(&self.send_queue).buffer.is_empty() {
                     break;
                 }
                 match timeout(STUCK_TIMEOUT, self.stream.writable()).await {
                     // A broken socket is always writable. Without the return below, this loop would
                     // never yield the thread.
                     Ok(Ok(())) => {
-                        let flushed = self.flush(&mut self.send_queue.lock().unwrap_or_else(PoisonError::into_inner));
+                        let flushed = self.flush(&mut lock(&self.send_queue));
                         if let Err(error) = flushed {
                             return error.into();
                         }

@@ -22,10 +22,11 @@ use std::{
     iter,
     net::{IpAddr, SocketAddr},
     pin::Pin,
-    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
+use baton_host::lock;
 use bytes::Bytes;
 use rand::{TryRngCore as _, rngs::OsRng};
 use tokio::{
@@ -285,7 +286,7 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        for task in self.inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).drain(..) {
+        for task in lock(&self.inner.tasks).drain(..) {
             task.abort();
         }
         for peer in self.inner.peers.values() {

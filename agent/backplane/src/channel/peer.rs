@@ -4,11 +4,12 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
 
+use baton_host::lock;
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 
@@ -91,7 +92,7 @@ impl Peer {
     }
 
     fn state(&self) -> MutexGuard<'_, PeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.state)
     }
 
     /// Records an incarnation that was learned from others. Connections of older incarnations are

@@ -3,7 +3,7 @@
 use std::{
     io::ErrorKind,
     net::SocketAddr,
-    sync::{Arc, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use super::{
     peer::{Arrival, Peer},
     socket,
 };
-use baton_host::{address_book, repeats::Repeats, tasks};
+use baton_host::{address_book, lock, repeats::Repeats, tasks};
 use baton_types::ids::Incarnation;
 
 /// Spawns the listeners and dialers. Only the voter with the smaller ID dials, so there is one
@@ -38,7 +38,7 @@ pub(super) fn start(inner: &Arc<ChannelState>) {
             tasks.push(tasks::spawn(dial(Arc::clone(inner), Arc::clone(peer), index, *local)).abort_handle());
         }
     }
-    inner.tasks.lock().unwrap_or_else(PoisonError::into_inner).extend(tasks);
+    lock(&inner.tasks).extend(tasks);
 }
 
 async fn listen(inner: Arc<ChannelState>, index: usize, configured: SocketAddr) {

@@ -3,7 +3,7 @@
 use std::{
     cell::RefCell,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicBool, AtomicI32, AtomicU32, Ordering::Relaxed},
     },
 };
@@ -12,6 +12,7 @@ use futures_util::task::AtomicWaker;
 use tokio::sync::watch;
 
 use super::{Need, Worker};
+use crate::lock;
 
 /// The runs that the supervision has not taken over yet.
 pub(super) static NEW: Mutex<Vec<Weak<Run>>> = Mutex::new(Vec::new());
@@ -53,7 +54,7 @@ impl Run {
             waker: AtomicWaker::new(),
             has_ended,
         });
-        let mut new = NEW.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut new = lock(&NEW);
         new.retain(|run| run.strong_count() > 0);
         new.push(Arc::downgrade(&run));
         run

@@ -19,6 +19,7 @@ use std::{
 };
 
 use aya::programs::TcAttachType;
+use baton_host::lock;
 
 pub(crate) use self::clsact::refuse_ingress_qdisc;
 pub use self::hooks::{Chain, Hook, Mechanism};
@@ -35,7 +36,6 @@ use crate::{
     },
     host,
     interfaces::{self, LOOPBACK},
-    lock,
     nftables::{Need, NftablesGate},
 };
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use baton_host::lock;
 use baton_netlink::{
     NetlinkError,
     nftables::{Key, Nftables, Table, Transaction},
@@ -16,7 +17,7 @@ use super::{
     protocol::Protocol,
     ruleset::{NAME_PREFIX, Ruleset},
 };
-use crate::{VipRow, lock};
+use crate::VipRow;
 
 impl NftablesGate {
     /// The member's own gate must already protect its VIPs. The tables of other clusters stay.

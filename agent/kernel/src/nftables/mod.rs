@@ -24,6 +24,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use baton_host::lock;
 use baton_netlink::{NetlinkError, RequestSocket, address, link::Mac, nftables::Nftables};
 use baton_types::gate::GateRole;
 use tracing::{info, warn};
@@ -31,7 +32,7 @@ use tracing::{info, warn};
 pub(crate) use self::ruleset::NAME_PREFIX;
 use self::{commands::Commander, installed::Installed, protocol::Protocol, ruleset::Ruleset};
 pub(crate) use self::{renewal::Renewer, verification::NftablesTest};
-use crate::{KernelConfig, KernelError, Tables, VipRow, gate_test::challenge, interfaces, lock};
+use crate::{KernelConfig, KernelError, Tables, VipRow, gate_test::challenge, interfaces};
 
 /// Checks that the kernel would accept the gate, without changing the ruleset.
 pub(crate) fn rehearse() -> Result<(), KernelError> {

@@ -7,7 +7,7 @@ use std::{
     num::NonZeroU32,
 };
 
-use baton_host::{clock, repeats::LogThrottle};
+use baton_host::{clock, lock, repeats::LogThrottle};
 use baton_netlink::{NetlinkError, nftables::Nftables};
 use baton_types::ids::{MILLISECOND, Nanos};
 use socket2::{Domain, Socket, Type};
@@ -17,7 +17,6 @@ use super::{Installed, NftablesGate, Protocol, fingerprint, ruleset::TESTED};
 use crate::{
     Interface, KernelError,
     gate_test::{await_packet, challenge},
-    lock,
 };
 
 /// How often the rules are compared with the MAC addresses, which a bond may change.

@@ -1,10 +1,8 @@
 //! The ARP budget of each port, which all threads share.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-};
+use std::{collections::BTreeMap, sync::Mutex};
 
+use baton_host::lock;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::link::Link;
@@ -23,7 +21,7 @@ impl Port {
 
     /// Passes the time on `CLOCK_BOOTTIME` and the port's budget to `action`, which must not block.
     pub fn with_budget<T>(self, action: impl FnOnce(Instant, &mut Budget) -> T) -> T {
-        let mut budgets = BUDGETS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut budgets = lock(&BUDGETS);
         let since_boot = clock_gettime(ClockId::Boottime).try_into().unwrap_or_default();
         action(Instant::BOOT + since_boot, budgets.entry(self).or_default())
     }

@@ -14,6 +14,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use baton_host::lock;
 use bytes::BufMut;
 use futures_channel::mpsc::UnboundedReceiver;
 use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
@@ -225,7 +226,7 @@ struct Queues {
 
 impl Adapter {
     fn queues(&self) -> MutexGuard<'_, Queues> {
-        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.queues)
     }
 }
 

@@ -33,9 +33,10 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, Mutex, MutexGuard, mpsc},
 };
 
+use baton_host::lock;
 use rustix::fs::{FlockOperation, flock};
 use tokio::sync::watch;
 
@@ -195,7 +196,7 @@ impl Log {
     }
 
     fn memory(&self) -> MutexGuard<'_, LogCache> {
-        self.shared.memory.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.shared.memory)
     }
 
     /// Returns whether this voter has never voted or stored an entry.

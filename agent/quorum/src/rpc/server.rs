@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     io::Cursor,
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use bytes::Bytes;
@@ -25,7 +25,7 @@ use crate::{
     types::{LogId, Raft, Snapshot, Vote, node_id},
 };
 use baton_backplane::channel::Handler;
-use baton_host::repeats::Repeats;
+use baton_host::{lock, repeats::Repeats};
 use baton_protocol::{entry::Entry, raft::ThirdVote};
 use baton_types::ids::{Incarnation, VoterId};
 
@@ -191,7 +191,7 @@ impl RpcService {
     /// Returns what a new machine must catch up with, if it may take this ID.
     fn vacancy(&self, voter: VoterId) -> Option<CatchUp> {
         let applied = {
-            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let view = lock(&self.view);
             if !view.state.is_vacant(voter) {
                 return None;
             }
@@ -203,7 +203,7 @@ impl RpcService {
     }
 
     fn is_new_mismatch(&self, peer: VoterId, voters: &[VoterId]) -> bool {
-        let mut mismatches = self.mismatches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut mismatches = lock(&self.mismatches);
         mismatches.entry((peer, voters.to_vec())).or_default().failed()
     }
 
@@ -211,7 +211,7 @@ impl RpcService {
     /// they are committed.
     pub fn incarnation(&self, voter: VoterId) -> Incarnation {
         let (mut newest, applied) = {
-            let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+            let view = lock(&self.view);
             (view.state.newest_incarnation(voter).unwrap_or(0), view.applied.map(|id| id.index))
         };
         self.log.for_each_entry_after(applied, |entry| {

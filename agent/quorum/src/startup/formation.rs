@@ -1,10 +1,11 @@
 //! Progress of a member's first start, for `baton status`.
 
 use std::sync::{
-    Arc, Mutex, PoisonError,
+    Arc, Mutex,
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use baton_host::lock;
 use baton_types::ids::VoterId;
 
 /// A shared view of the members that [`Quorum::start_observed`](crate::Quorum::start_observed) is
@@ -21,7 +22,7 @@ impl Formation {
     ///
     /// The list is empty if all members have responded but this member cannot join yet.
     pub fn waiting_for(&self) -> Option<Vec<VoterId>> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.missing).clone()
     }
 
     /// Makes a node of a pair stop waiting for the other one, and create the cluster alone.
@@ -34,7 +35,7 @@ impl Formation {
     }
 
     pub(crate) fn set(&self, missing: Option<Vec<VoterId>>) {
-        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = missing;
+        *lock(&self.missing) = missing;
     }
 }
 

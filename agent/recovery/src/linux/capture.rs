@@ -8,9 +8,10 @@ use std::{
     io,
     net::IpAddr,
     os::fd::{AsFd, BorrowedFd},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
 };
 
+use baton_host::lock;
 use baton_types::ids::Nanos;
 use libc::{BPF_ABS, BPF_B, BPF_H, BPF_IND, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_LDX, BPF_MSH, BPF_RET, BPF_W};
 use rustix::net::{netdevice, sockopt};
@@ -45,7 +46,7 @@ impl SpareSocket {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Socket>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

@@ -7,13 +7,16 @@ use std::{
     ops::Deref,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, Weak,
         atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use baton_host::process::{Identity, Process};
+use baton_host::{
+    lock,
+    process::{Identity, Process},
+};
 use baton_replication::{Durability, Instance, Observation};
 use rustix::process::Signal;
 use serde::de::DeserializeOwned;
@@ -58,7 +61,7 @@ pub(crate) struct Shared {
 impl Shared {
     fn of(info: &ResourceInfo, user: &str) -> Arc<Self> {
         let key = info.file("session");
-        let mut servers = SERVERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut servers = lock(&SERVERS);
         if let Some(shared) = servers.get(&key).and_then(Weak::upgrade) {
             return shared;
         }

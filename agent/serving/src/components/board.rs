@@ -3,10 +3,11 @@
 use std::{
     collections::VecDeque,
     fmt, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use arc_swap::ArcSwapOption;
+use baton_host::lock;
 use tokio::sync::watch;
 
 use super::{Bulletin, Facts};
@@ -25,7 +26,7 @@ pub struct Board {
 impl Board {
     pub(super) fn publish(&self, bulletin: Bulletin) {
         // The reader must not get these facts before their events.
-        let mut unread = self.unread();
+        let mut unread = lock(&self.unread);
         let previous = self.latest.swap(Some(Arc::clone(&bulletin.facts)));
         let is_news = bulletin.events.iter().any(|(_, event)| !event.is_routine())
             || previous.is_none_or(|it| bulletin.facts.has_news_since(&it));
@@ -57,14 +58,10 @@ impl Board {
 
     /// Returns the news since the last call, followed by the latest facts. There is one such reader.
     pub fn take(&self) -> VecDeque<Bulletin> {
-        let mut unread = self.unread();
+        let mut unread = lock(&self.unread);
         let latest = self.latest().filter(|facts| unread.back().is_none_or(|it| !Arc::ptr_eq(&it.facts, facts)));
         unread.extend(latest.map(|facts| Bulletin { facts, events: Vec::new() }));
         mem::take(&mut unread)
-    }
-
-    fn unread(&self) -> MutexGuard<'_, VecDeque<Bulletin>> {
-        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -12,7 +12,7 @@ use tracing::{info, warn};
 use crate::node::NodeHandle;
 use baton_api::status::FenceDeviceStatus;
 use baton_config::Config;
-use baton_host::{clock, workers};
+use baton_host::{clock, lock, workers};
 use baton_node::Input;
 use baton_resources::fencing::device::{Power, PowerControl};
 
@@ -46,14 +46,14 @@ impl DeviceTests {
 
     /// Returns the status of the devices, sorted by name.
     pub fn report(&self) -> Vec<FenceDeviceStatus> {
-        let tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let tests = lock(&self.0);
         tests.values().map(|test| test.status.clone()).collect()
     }
 
     /// Records the result of a test, and returns whether it passed. A failure that is not `certain`
     /// is reported only if it repeats.
     fn record(&self, device: &str, outcome: Result<(), String>, certain: bool) -> bool {
-        let mut tests = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut tests = lock(&self.0);
         let Some(test) = tests.get_mut(device) else { return true };
         test.status.tried_at = Some(clock::unix_time());
         test.failures = if outcome.is_ok() { 0 } else { test.failures.saturating_add(1) };

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeMap,
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -16,7 +16,7 @@ use baton_cluster::{
     ids::Role,
 };
 use baton_config::Config;
-use baton_host::workers;
+use baton_host::{lock, workers};
 use baton_kernel::{
     capabilities::{Capabilities, Capability, Description},
     interfaces::enforce_sysctls,
@@ -47,7 +47,7 @@ impl LocalHealth {
     /// Replaces the conditions of a source.
     pub fn publish(&self, source: &'static str, conditions: impl IntoIterator<Item = Condition>) {
         let conditions = Vec::from_iter(conditions);
-        let mut published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut published = lock(&self.published);
         let before = published.entry(source).or_default();
         if *before != conditions {
             before.clone_from(&conditions);

@@ -1,6 +1,6 @@
 //! Starts the heartbeats, keeps them on the members' current addresses, and hands them over for a restart.
 
-use std::sync::{Arc, PoisonError, atomic::Ordering::Relaxed};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use anyhow::Context as _;
 use tracing::error;
@@ -12,7 +12,7 @@ use baton_backplane::{
 };
 use baton_cluster::ids::Role;
 use baton_config::Config;
-use baton_host::{address_book, clock, realtime, tasks::spawn_local};
+use baton_host::{address_book, clock, lock, realtime, tasks::spawn_local};
 use baton_kernel::Tables;
 use baton_restart_helper::{HandoverState, HelperProcess};
 
@@ -31,7 +31,7 @@ pub(super) fn start(parts: &Parts, config: &Config) -> anyhow::Result<HeartbeatS
             match open_sockets(&config_at_start, &kernel.tables()) {
                 Ok((sockets, next)) => {
                     drop(std::mem::replace(&mut responder, next));
-                    *state.new_sockets.lock().unwrap_or_else(PoisonError::into_inner) = Some(sockets);
+                    *lock(&state.new_sockets) = Some(sockets);
                 }
                 Err(error) => {
                     error!(error = format!("{error:#}"), "cannot use a new backplane address; reload the agent")

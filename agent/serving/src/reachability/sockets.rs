@@ -1,11 +1,8 @@
 //! Keeps the packet sockets of a probe for the next one, because closing each blocks for tens of milliseconds.
 
-use std::{
-    collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::VecDeque, sync::Mutex};
 
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 use baton_netlink::{
     NetlinkError,
     listener::{Family, Listener},
@@ -30,7 +27,7 @@ impl Sockets {
     /// Returns sockets that have received nothing yet. A listener for IPv6 adds to the cost of every IPv6 packet.
     pub fn take(interface: u32, with_ipv6: bool) -> Result<Self, NetlinkError> {
         let kept = {
-            let mut idle = idle();
+            let mut idle = lock(&IDLE);
             let position = idle.iter().position(|it| it.interface == interface && it.with_ipv6 == with_ipv6);
             position.and_then(|position| idle.remove(position))
         };
@@ -49,7 +46,7 @@ impl Sockets {
     }
 
     pub fn put_back(self) {
-        let mut idle = idle();
+        let mut idle = lock(&IDLE);
         idle.push_front(self);
         if idle.len() > IDLE_MAX {
             idle.pop_back().into_iter().for_each(Self::close);
@@ -59,8 +56,4 @@ impl Sockets {
     fn close(self) {
         spawn_blocking(move || drop(self));
     }
-}
-
-fn idle() -> MutexGuard<'static, VecDeque<Sockets>> {
-    IDLE.lock().unwrap_or_else(PoisonError::into_inner)
 }

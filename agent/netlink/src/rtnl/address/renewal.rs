@@ -7,12 +7,13 @@ use std::{
     collections::BTreeSet,
     net::IpAddr,
     sync::{
-        Mutex, MutexGuard, PoisonError,
+        Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
 };
 
+use baton_host::lock;
 use libc::RTM_NEWADDR;
 use netlink_packet_core::NLM_F_REPLACE;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
@@ -29,7 +30,7 @@ pub(super) static ADDITIONS: AtomicU64 = AtomicU64::new(0);
 /// Returns how often one has deleted some. The lock is held during each deletion and each renewal.
 pub(super) fn deletions() -> MutexGuard<'static, u64> {
     static DELETIONS: Mutex<u64> = Mutex::new(0);
-    DELETIONS.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&DELETIONS)
 }
 
 /// The renewals that one listing has found to be due.

@@ -5,11 +5,12 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard},
 };
 
 use super::{MariaDb, client::Client, quote};
 use crate::databases::{Outcome, session::Connection as _, tools::Fields};
+use baton_host::lock;
 
 /// Identifies an event until it is altered, so one that has just been disabled is not enabled again.
 const CHECKSUM: &str = "CONV(LEFT(SHA1(CONCAT_WS(0x00, HEX(db), HEX(name), UNIX_TIMESTAMP(modified))), 12), 16, 10)";
@@ -22,7 +23,7 @@ pub(super) struct Inheritance(Mutex<BTreeSet<u64>>);
 
 impl Inheritance {
     pub fn checksums(&self) -> MutexGuard<'_, BTreeSet<u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 

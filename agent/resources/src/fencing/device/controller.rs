@@ -1,6 +1,6 @@
 //! Controls one fence device, with timeouts and retries.
 
-use std::{sync::PoisonError, time::Duration};
+use std::time::Duration;
 
 use super::{metadata, profile::Profile};
 use tokio::{
@@ -10,7 +10,7 @@ use tokio::{
 
 use super::agent::{self, AgentError, Outlet, Power};
 use baton_config::FenceDevice;
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 use baton_types::ids::VoterId;
 
 /// The interval between status queries while waiting for an outlet to change state.
@@ -94,7 +94,7 @@ impl Device {
         if needs_power && self.is_fabric().await {
             return Err(fabric_agent_error(&self.spec));
         }
-        self.false_off_report.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map_or(Ok(()), |node| {
+        lock(&self.false_off_report).as_ref().map_or(Ok(()), |node| {
             Err(AgentError::new(
                 format!("the device reports {node} as off although {node} is running, so it is not trusted"),
                 "check its address and plugs, which probably belong to another machine",
@@ -104,12 +104,12 @@ impl Device {
 
     /// Records the running node that the device reports as off, or that there is none.
     pub fn set_false_off_report(&self, node: Option<String>) {
-        *self.false_off_report.lock().unwrap_or_else(PoisonError::into_inner) = node;
+        *lock(&self.false_off_report) = node;
     }
 
     /// Returns the running node that the device has reported as off.
     pub fn false_off_report(&self) -> Option<String> {
-        self.false_off_report.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.false_off_report).clone()
     }
 
     pub fn name(&self) -> &str {

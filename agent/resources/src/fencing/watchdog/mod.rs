@@ -13,7 +13,7 @@ use std::{
     fmt, fs, io,
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU8, Ordering::Relaxed},
     },
     thread,
@@ -26,7 +26,7 @@ use tracing::{info, warn};
 use self::timer::Timer;
 use super::{Fence, FenceError, Target};
 use baton_config::{self as config, Config};
-use baton_host::realtime;
+use baton_host::{lock, realtime};
 use baton_types::{
     ids::{GroupId, VoterId},
     storage_right::StorageRight,
@@ -229,7 +229,7 @@ impl Watchdog {
     }
 
     fn state(&self) -> std::sync::MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0.state)
     }
 }
 

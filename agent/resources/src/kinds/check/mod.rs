@@ -21,11 +21,11 @@ mod tests;
 pub mod tls;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
-use baton_host::tasks;
+use baton_host::{lock, tasks};
 use baton_types::{health::Fitness, ids::Nanos};
 use tokio::{
     sync::Notify,
@@ -71,7 +71,7 @@ struct Status {
 
 impl CheckMonitor {
     fn status(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.status)
     }
 
     fn set_state(&self, state: CheckState) {

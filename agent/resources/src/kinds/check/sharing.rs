@@ -6,11 +6,11 @@ use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader},
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     time::SystemTime,
 };
 
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 use baton_types::ids::Nanos;
 use tokio::sync::watch;
 
@@ -62,7 +62,7 @@ impl Queue {
             timeout: spec.timeout_ns,
             repeats: spec.fall == 1,
         };
-        let mut queues = QUEUES.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = lock(&QUEUES);
         queues.retain(|(_, queue)| queue.strong_count() > 0);
         queues.iter().find(|(other, _)| *other == key).and_then(|(_, queue)| queue.upgrade()).unwrap_or_else(|| {
             let queue = Arc::default();
@@ -93,7 +93,7 @@ impl Sharing {
     }
 
     pub fn queue(&self) -> &Queue {
-        let is_individual = self.verdict.lock().unwrap_or_else(PoisonError::into_inner).1;
+        let is_individual = lock(&self.verdict).1;
         if is_individual { &self.own } else { &self.common }
     }
 
@@ -103,7 +103,7 @@ impl Sharing {
             return;
         }
         let command = self.command.clone();
-        let known = self.verdict.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = lock(&self.verdict).clone();
         let judge = move || {
             let versions: Versions = command.iter().map(|word| modified(Path::new(word))).collect();
             let mentions = |(word, version): (&String, &Option<SystemTime>)| {
@@ -113,7 +113,7 @@ impl Sharing {
             (versions, is_individual)
         };
         if let Ok(verdict) = spawn_blocking(judge).await {
-            *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = verdict;
+            *lock(&self.verdict) = verdict;
         }
     }
 }

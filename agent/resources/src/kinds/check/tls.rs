@@ -3,7 +3,7 @@
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
@@ -24,7 +24,7 @@ use tokio_rustls::{
 
 use super::config::Tls;
 use super::failure::Failure;
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 
 /// The system's trust store is too large to read for each connection.
 const ROOTS_LIFETIME: Duration = Duration::from_secs(30);
@@ -77,7 +77,7 @@ pub fn read_certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, St
 
 fn system_roots() -> Arc<RootCertStore> {
     static ROOTS: Mutex<Option<(Instant, Arc<RootCertStore>)>> = Mutex::new(None);
-    let mut roots = ROOTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut roots = lock(&ROOTS);
     roots.take_if(|(read_at, _)| read_at.elapsed() >= ROOTS_LIFETIME);
     let read = || (Instant::now(), root_store(rustls_native_certs::load_native_certs().certs));
     Arc::clone(&roots.get_or_insert_with(read).1)

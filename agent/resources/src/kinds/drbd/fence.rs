@@ -6,10 +6,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use baton_host::lock;
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
-use super::{CallError, DrbdHandle, lock, role, supervisor::ADJUST_TIMEOUT};
+use super::{CallError, DrbdHandle, role, supervisor::ADJUST_TIMEOUT};
 use crate::fencing::{DRBD, Fence, FenceError, Target};
 use baton_netlink::drbd::{
     Drbd, DrbdError, Fencing,

@@ -3,9 +3,10 @@
 use std::{
     fmt, fs,
     io::ErrorKind,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
+use baton_host::lock;
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -83,10 +84,6 @@ impl<E: fmt::Display> fmt::Display for CallError<E> {
             Self::Refused(error) => error.fmt(f),
         }
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl DrbdHandle {

@@ -27,7 +27,7 @@ pub use self::peer::find_peer;
 use self::{
     eligibility::{PromotionBlocker, promotion_blocker},
     fence::DisconnectFence,
-    handle::{CallError, DrbdHandle, FENCED_MARKER, UNMANAGED_MARKER, lock},
+    handle::{CallError, DrbdHandle, FENCED_MARKER, UNMANAGED_MARKER},
     local_replica::LocalReplica,
     role::PromoteError,
 };
@@ -38,7 +38,7 @@ use crate::{
     blocking_calls::{self, BlockingCalls},
     command_runner::CommandRunner,
 };
-use baton_host::tasks;
+use baton_host::{lock, tasks};
 use baton_netlink::drbd::{Drbd as Kernel, DrbdError, error, state};
 use baton_types::ids::VoterId;
 

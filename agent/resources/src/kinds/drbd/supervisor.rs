@@ -9,10 +9,10 @@ use tracing::{error, info, warn};
 use super::{
     CallError, DRBDADM, DrbdHandle, FROZEN_AT_STOP_MAX,
     eligibility::{SplitBrain, needs_adjust, promotion_blocker},
-    lock, role,
+    role,
 };
 use crate::{HealthEvent, Notifier, blocking_calls};
-use baton_host::process::ExitReason;
+use baton_host::{lock, process::ExitReason};
 use baton_netlink::drbd::{
     DrbdError, Watch,
     state::{Resource, Role},

@@ -19,14 +19,14 @@ use super::{
     instance::Instance,
     liveness::Liveness,
     phase::{SharedState, Wakeup},
-    users::{User, lock},
+    users::User,
 };
 use baton_haproxy::{
     changes::{Ledger, Page, Report},
     sources::Origin,
     tracker::Depth,
 };
-use baton_host::tasks::spawn_blocking;
+use baton_host::{lock, tasks::spawn_blocking};
 use baton_types::ids::VoterId;
 
 /// How long a move waits for one exchange or one round of the copier.

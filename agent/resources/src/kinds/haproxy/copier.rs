@@ -21,7 +21,7 @@ use super::{
     phase::SharedState,
     response::Info,
     runtime::RuntimeError,
-    users::{Role, lock},
+    users::Role,
 };
 use crate::common::save_state;
 use baton_haproxy::{
@@ -31,7 +31,7 @@ use baton_haproxy::{
     tracker::{Access, Depth, Tracker},
 };
 use baton_host::{
-    clock,
+    clock, lock,
     process::{Identity, Process},
     workers,
 };

@@ -10,11 +10,8 @@ use std::{
 use futures::future::{BoxFuture, join_all};
 use tokio::time::timeout;
 
-use super::{
-    phase::SharedState,
-    users::{User, lock},
-};
-use baton_host::workers;
+use super::{phase::SharedState, users::User};
+use baton_host::{lock, workers};
 use baton_types::ids::VoterId;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);

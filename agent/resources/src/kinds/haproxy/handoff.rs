@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use baton_host::lock;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -13,7 +14,7 @@ use super::{
     peers::{self, Peers},
     phase::SharedState,
     runtime::{Client, RuntimeError},
-    users::{Role, lock},
+    users::Role,
 };
 use crate::{EXPORT_BYTES_MAX, Export, Forecast, Operation, Stateful, Work};
 use baton_haproxy::{

@@ -7,12 +7,8 @@ use std::{
     thread::JoinHandle,
 };
 
-use super::{
-    Setup, copier, courier, launch, observer,
-    phase::SharedState,
-    supervisor,
-    users::{User, lock},
-};
+use super::{Setup, copier, courier, launch, observer, phase::SharedState, supervisor, users::User};
+use baton_host::lock;
 use baton_kernel::ExitMonitor;
 
 static INSTANCES: Mutex<Vec<Weak<Instance>>> = Mutex::new(Vec::new());

@@ -4,7 +4,7 @@ use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     time::{Duration, Instant},
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use super::{changes::Changes, launch::Running, observer::Survey, users::Users};
 use crate::HealthEvent;
-use baton_host::{process::wait, workers};
+use baton_host::{lock, process::wait, workers};
 
 #[derive(Debug)]
 pub struct SharedState {
@@ -89,7 +89,7 @@ impl SharedState {
     pub fn request_restart(&self) {
         self.phase.send_modify(|phase| {
             if let Phase::Up(running) = phase {
-                *self.restart.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(running));
+                *lock(&self.restart) = Some(Arc::clone(running));
                 *phase = Phase::Starting;
                 self.supervisor.send();
             }
@@ -98,7 +98,7 @@ impl SharedState {
 
     /// Takes the instance that is to be restarted.
     pub fn take_restart(&self) -> Option<Arc<Running>> {
-        self.restart.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.restart).take()
     }
 
     pub fn phase(&self) -> Phase {

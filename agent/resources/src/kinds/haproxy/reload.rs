@@ -19,8 +19,8 @@ use super::{
     phase::SharedState,
     runtime::{Client, RuntimeError},
 };
-use baton_haproxy::{lock, servers, sources::out_of_service_in};
-use baton_host::process::Process;
+use baton_haproxy::{servers, sources::out_of_service_in};
+use baton_host::{lock, process::Process};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// The delay before the signal is repeated to a master that has not begun to reload.

@@ -26,7 +26,7 @@ use baton_haproxy::{
     sources::Origin,
     tracker::Depth,
 };
-use baton_host::tasks;
+use baton_host::{lock, tasks};
 
 /// Returns why a reload is impossible or would close one of these connections.
 pub fn harm_to_clients(running: &Running, clients: &[Connection]) -> Option<String> {

@@ -9,6 +9,7 @@ use std::{
 use super::{Contact, Setup, readiness::Findings};
 use crate::{HealthEvent, Notifier, ResourceEvent};
 pub use baton_haproxy::lock;
+use baton_host::lock;
 use baton_types::{
     health::catalog,
     ids::{Epoch, VoterId},

@@ -10,7 +10,7 @@
 use std::{
     fs, io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, MutexGuard, Weak},
 };
 
 use serde::{Deserialize, Serialize};
@@ -22,7 +22,10 @@ use crate::{
     common::save_state,
     isolation::{Isolate, unless_exited},
 };
-use baton_host::process::{Identity, Process, spawn};
+use baton_host::{
+    lock,
+    process::{Identity, Process, spawn},
+};
 use baton_netlink::guest_ports::GuestPorts;
 use baton_types::ids::Epoch;
 
@@ -310,7 +313,7 @@ impl Domain {
     }
 
     fn lock(&self) -> MutexGuard<'_, DomainState> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 }
 

@@ -7,7 +7,7 @@ use std::{
     io::{self, BufRead as _, BufReader},
     os::fd::OwnedFd,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Mutex, Weak},
     thread,
     time::Duration,
 };
@@ -17,7 +17,10 @@ use tracing::{debug, warn};
 
 use super::config::Guest;
 use super::virsh;
-use baton_host::process::{Launch, launch};
+use baton_host::{
+    lock,
+    process::{Launch, launch},
+};
 
 /// The lifetime of each `virsh event` process, which limits how long it can outlive a dead agent.
 const LISTEN_SECONDS: &str = "300";
@@ -34,7 +37,7 @@ static LISTENERS: Mutex<Listeners> = Mutex::new(BTreeMap::new());
 /// Returns a handle that is notified of each event for a guest. Dropping it ends the subscription.
 pub fn subscribe(guest: &Guest) -> Arc<Notify> {
     let notify = Arc::new(Notify::new());
-    let mut listeners = lock();
+    let mut listeners = lock(&LISTENERS);
     if let Some(waiting) = listeners.get_mut(&guest.uri) {
         waiting.push((guest.domain.clone(), Arc::downgrade(&notify)));
         return notify;
@@ -63,7 +66,7 @@ fn listen(uri: &str) {
 /// Returns whether a URI still has subscribers. If not, removes its entry, and the thread must
 /// exit.
 fn has_subscribers(uri: &str) -> bool {
-    let mut listeners = lock();
+    let mut listeners = lock(&LISTENERS);
     let Some(waiting) = listeners.get_mut(uri) else { return false };
     waiting.retain(|(_, notify)| notify.strong_count() > 0);
     if waiting.is_empty() {
@@ -101,7 +104,7 @@ fn forward_events(uri: &str) -> io::Result<bool> {
 
 /// Notifies the subscribers of the guests that match.
 fn notify_subscribers(uri: &str, concerns: impl Fn(&str) -> bool) {
-    for (_, notify) in lock().get(uri).into_iter().flatten().filter(|(guest, _)| concerns(guest)) {
+    for (_, notify) in lock(&LISTENERS).get(uri).into_iter().flatten().filter(|(guest, _)| concerns(guest)) {
         notify.upgrade().iter().for_each(|notify| notify.notify_one());
     }
 }
@@ -110,11 +113,6 @@ fn notify_subscribers(uri: &str, concerns: impl Fn(&str) -> bool) {
 /// `event 'lifecycle' for domain 'web1': Suspended I/O Error`.
 fn event_domain(line: &str) -> Option<&str> {
     line.split_once(" for domain '")?.1.split_once("': ").map(|(domain, _)| domain)
-}
-
-/// Ignores poisoning, because a panic cannot leave the map inconsistent.
-fn lock() -> MutexGuard<'static, Listeners> {
-    LISTENERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! may be slow or hung.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -12,7 +12,10 @@ use tracing::warn;
 use super::config;
 use super::virsh::{self, State};
 use crate::Readiness;
-use baton_host::tasks::{Blocking, spawn_blocking};
+use baton_host::{
+    lock,
+    tasks::{Blocking, spawn_blocking},
+};
 
 /// The interval between checks while the node is ready.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -39,14 +42,14 @@ impl StandbyCheck {
     /// Returns the result of the last check, and starts another if one is due. Requires a tokio
     /// runtime.
     pub fn readiness(&mut self) -> Readiness {
-        let missing = self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let missing = lock(&self.missing).clone();
         let interval = if missing.is_some() { NOT_READY_CHECK_INTERVAL } else { CHECK_INTERVAL };
         if self.last_check.as_ref().is_none_or(|(at, check)| check.is_finished() && at.elapsed() >= interval) {
             let spec = self.spec.clone();
             let slot = Arc::clone(&self.missing);
             let check = spawn_blocking(move || {
                 let result = missing_requirement(&spec);
-                *slot.lock().unwrap_or_else(PoisonError::into_inner) = result;
+                *lock(&slot) = result;
             });
             self.last_check = Some((Instant::now(), check));
         }

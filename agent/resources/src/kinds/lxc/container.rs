@@ -3,7 +3,7 @@
 
 use std::{
     fs, io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
 };
 
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,10 @@ use crate::{
     isolation::{Isolate, unless_exited},
     process::cgroup::Mounts,
 };
-use baton_host::process::{Identity, Process};
+use baton_host::{
+    lock,
+    process::{Identity, Process},
+};
 use baton_netlink::guest_ports::GuestPorts;
 
 /// A container, shared between the resource, its watch task and blocking threads.
@@ -77,7 +80,7 @@ impl Container {
 
     /// Returns the last known container, which may have exited.
     pub fn known(&self) -> Option<Arc<RunningContainer>> {
-        self.lock().clone()
+        lock(&self.known).clone()
     }
 
     /// Finds the container by its known processes, which is cheap while it runs, or otherwise by
@@ -87,7 +90,7 @@ impl Container {
     /// `lxc-info` fails or cannot be parsed, or the state file cannot be written.
     pub fn find(&self) -> io::Result<ContainerPresence> {
         let before = {
-            let mut known = self.lock();
+            let mut known = lock(&self.known);
             if known.is_none() {
                 *known = self.recorded().map(Arc::new);
             }
@@ -106,7 +109,7 @@ impl Container {
             ContainerState::Running(pid) => match self.adopt(pid) {
                 Ok(running) => {
                     let running = Arc::new(running);
-                    *self.lock() = Some(Arc::clone(&running));
+                    *lock(&self.known) = Some(Arc::clone(&running));
                     Ok(ContainerPresence::RunningContainer(running))
                 }
                 // The init process has exited since the query.
@@ -142,7 +145,7 @@ impl Container {
     /// # Errors
     /// The state file cannot be removed.
     pub fn forget(&self) -> io::Result<()> {
-        *self.lock() = None;
+        *lock(&self.known) = None;
         match fs::remove_file(self.common.file("json")) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
             _ => Ok(()),
@@ -161,10 +164,6 @@ impl Container {
 
     fn object(&self) -> String {
         format!("container {}", self.spec.place.container)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningContainer>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{
     io,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc, Mutex, MutexGuard,
         atomic::{AtomicU64, Ordering::SeqCst},
     },
     time::Duration,
@@ -20,7 +20,10 @@ use super::{
     scope::{Scope, describe_processes},
 };
 use crate::{ResourceInfo, command_runner::account_environment, output::OutputFile};
-use baton_host::process::{Account, ExitReason, Launch, Process, launch};
+use baton_host::{
+    lock,
+    process::{Account, ExitReason, Launch, Process, launch},
+};
 
 /// A supervised process, shared between the resource, its watch task and blocking threads.
 #[derive(Debug)]
@@ -106,7 +109,7 @@ impl RunningProcess {
     }
 
     fn lock(&self) -> MutexGuard<'_, Phase> {
-        self.phase.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.phase)
     }
 }
 
@@ -337,6 +340,6 @@ impl Unit {
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Arc<RunningProcess>>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.known)
     }
 }

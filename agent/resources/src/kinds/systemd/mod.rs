@@ -15,7 +15,7 @@ mod watch;
 use std::{
     io,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -36,7 +36,7 @@ use crate::{
     command_runner::CommandRunner,
     process::{cgroup::members, describe_processes},
 };
-use baton_host::{process::ExitReason, tasks};
+use baton_host::{lock, process::ExitReason, tasks};
 
 /// The share of an operation's timeout after which the resource gives up itself, so that it can
 /// report what it was waiting for.
@@ -81,10 +81,6 @@ impl Drop for Systemd {
             watch.abort();
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Systemd {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use baton_host::lock;
 use tokio::time::sleep;
 use tracing::{error, warn};
 
@@ -9,7 +10,6 @@ use super::{
     UnitHandle,
     bus::UnitState,
     expectation::{Change, Expectation, Placement},
-    lock,
 };
 use crate::{HealthEvent, Notifier};
 

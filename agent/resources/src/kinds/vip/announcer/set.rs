@@ -4,7 +4,7 @@
 use std::{
     fmt,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard},
     time::Duration,
 };
 
@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::{Announcer, Selection};
 use crate::{ResourceError, Work};
-use baton_host::repeats::Repeats;
+use baton_host::{lock, repeats::Repeats};
 use baton_netlink::{NetlinkError, link::Link};
 use baton_types::announcement::AnnouncementProblem;
 use baton_types::{backoff::Backoff, ids::Epoch};
@@ -63,7 +63,7 @@ struct SharedState(Arc<Mutex<State>>);
 
 impl SharedState {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.0)
     }
 }
 
