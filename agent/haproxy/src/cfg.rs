@@ -133,9 +133,9 @@ impl Cfg {
         let mut cfg = Self::default();
         let mut section = (String::new(), String::new());
         for line in text.lines() {
-            let tokenize = tokenize(line);
-            let tokenize: Vec<&str> = tokenize.iter().map(String::as_str).collect();
-            match tokenize.as_slice() {
+            let tokens = tokenize(line);
+            let tokens: Vec<&str> = tokens.iter().map(String::as_str).collect();
+            match tokens.as_slice() {
                 [] => {}
                 [kind, rest @ ..] if SECTIONS.contains(kind) => {
                     cfg.end_section(&section.0, &section.1);
@@ -148,7 +148,7 @@ impl Cfg {
                 }
                 [".if", ..] => cfg.conditions += 1,
                 [".endif", ..] => cfg.conditions = cfg.conditions.saturating_sub(1),
-                tokenize => cfg.line(&section.0, &section.1, tokenize),
+                tokens => cfg.line(&section.0, &section.1, tokens),
             }
         }
         cfg.end_section(&section.0, &section.1);
@@ -195,12 +195,12 @@ impl Cfg {
         }
     }
 
-    fn line(&mut self, section: &str, name: &str, tokenize: &[&str]) {
-        let pair = |a: &str, b: &str| tokenize.windows(2).any(|w| w == [a, b]);
-        if tokenize.iter().any(|word| word.starts_with("proc.") || word.contains("(proc.")) {
+    fn line(&mut self, section: &str, name: &str, tokens: &[&str]) {
+        let pair = |a: &str, b: &str| tokens.windows(2).any(|w| w == [a, b]);
+        if tokens.iter().any(|word| word.starts_with("proc.") || word.contains("(proc.")) {
             self.hidden_state = Some("the process variables");
         }
-        match (section, tokenize) {
+        match (section, tokens) {
             ("global", ["stats", "socket", address, ..]) => self.sockets.push(StatsSocket {
                 address: (*address).to_owned(),
                 admin: pair("level", "admin"),
@@ -271,7 +271,7 @@ fn parse_time(text: &str) -> Option<Duration> {
 
 /// Splits a line into tokens, following HAProxy's rules for quotes, backslashes and comments.
 pub fn tokenize(line: &str) -> Vec<String> {
-    let mut tokenize = Vec::new();
+    let mut tokens = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
     let mut chars = line.chars();
@@ -284,12 +284,12 @@ pub fn tokenize(line: &str) -> Vec<String> {
                 word.get_or_insert_default();
             }
             ('#', None) => break,
-            (blank, None) if blank.is_whitespace() => tokenize.extend(word.take()),
+            (blank, None) if blank.is_whitespace() => tokens.extend(word.take()),
             (character, _) => word.get_or_insert_default().push(character),
         }
     }
-    tokenize.extend(word);
-    tokenize
+    tokens.extend(word);
+    tokens
 }
 
 #[cfg(test)]

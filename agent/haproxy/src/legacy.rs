@@ -6,11 +6,11 @@ use std::{
     sync::Mutex,
 };
 
+use baton_host::lock;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     changes::{Ledger, Part},
-    lock,
     runtime::RuntimeError,
     servers,
     sources::lists,

@@ -45,10 +45,4 @@ impl Finding {
     pub fn bad(subject: impl Into<String>, cause: impl Into<String>, remedy: impl Into<String>) -> Self {
         Self { verdict: Verdict::Bad, subject: subject.into(), cause: cause.into(), remedy: remedy.into() }
     }
-
-    /// Downgrades a failure to a warning unless the checked feature is required.
-    pub fn downgrade_unless(self, required: bool) -> Self {
-        let verdict = if required { self.verdict } else { self.verdict.min(Verdict::Doubtful) };
-        Self { verdict, ..self }
-    }
 }

@@ -14,7 +14,7 @@ struct Mechanism {
     examples: &'static [&'static str],
 }
 
-const MECHANISMS: [Mechanism; 7] = [
+const MECHANISMS: [Mechanism; 8] = [
     Mechanism {
         home: "host/src/tasks.rs",
         helper: "baton_host::tasks",

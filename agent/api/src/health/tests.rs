@@ -386,7 +386,8 @@ fn a_reload_and_a_rollout_are_no_problem_while_they_last() {
     });
     let installing = health(|r| {
         differing(r);
-        let reloaded_first = catalog::RUNTIME_STATE_DIFFERS.about("web", "HAProxy differs between the nodes");
+        let reloaded_first = catalog::RUNTIME_STATE_DIFFERS
+            .about(&baton_types::ids::GroupId::new("web"), "HAProxy differs between the nodes");
         r.conditions = vec![Problem::reported(reloaded_first, "v2")];
         r.voters[0].installing = true;
     });

@@ -148,14 +148,7 @@ fn validate_accept(ctx: &Context<'_>, group: &GroupId, node: VoterId) -> Result<
 
 fn validate_directive(ctx: &Context<'_>, what: &Directive) -> Result<(), RequestRefused> {
     use Directive::{Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
-    let (Ban { group, .. }
-    | Unban { group, .. }
-    | BeginTemporaryMove { group, .. }
-    | EndTemporaryMove { group }
-    | Clear { group }) = what
-    else {
-        return Ok(());
-    };
+    let Some(group) = what.group() else { return Ok(()) };
     let state = ctx.state.groups.get(group).ok_or_else(|| RequestRefused::UnknownGroup(group.clone()))?;
     match what {
         Ban { node, .. } if ctx.state.voters.get(node).is_none_or(|v| v.role != Role::Node) => {

@@ -115,8 +115,6 @@ pub struct LinkView {
     pub answered: u64,
     /// The number of acknowledgments accepted.
     pub acknowledged: u64,
-    /// The number of acknowledgments that were duplicates or arrived after a later one.
-    pub acknowledged_stale: u64,
     /// The sum of the round-trip times in nanoseconds.
     pub rtt_sum: u64,
     /// The sum of the inter-arrival times in nanoseconds.
@@ -139,7 +137,6 @@ impl LinkView {
             replayed: link.replayed.load(),
             answered: link.acks_sent.load(),
             acknowledged: link.ack_received.load(),
-            acknowledged_stale: link.ack_stale.load(),
             rtt_sum: link.rtt_sum.load(),
             gap_sum: link.gap_sum.load(),
             rtt: buckets(&link.rtt),

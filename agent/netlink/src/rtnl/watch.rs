@@ -53,7 +53,6 @@ pub struct Watch {
     /// The listing that is in progress after notifications were lost.
     listing: Option<Blocking<Result<Listing, NetlinkError>>>,
     state: State,
-    resyncs: u64,
     /// Set when events may have been lost, and cleared only by a successful resync.
     out_of_sync: bool,
 }
@@ -74,7 +73,7 @@ impl Watch {
         let (links, addresses) = list(RequestSocket::open()?)?;
         state.replace(links, addresses);
         state.events.clear();
-        Ok(Self { notifications, listing: None, state, resyncs: 0, out_of_sync: false })
+        Ok(Self { notifications, listing: None, state, out_of_sync: false })
     }
 
     /// Returns the last known interfaces, ordered by ifindex.
@@ -94,11 +93,6 @@ impl Watch {
         self.state.addresses.values()
     }
 
-    /// Returns how often notifications were lost and the state was listed again.
-    pub fn resyncs(&self) -> u64 {
-        self.resyncs
-    }
-
     /// Waits for the next change. This method is cancel-safe.
     ///
     /// # Errors
@@ -111,7 +105,6 @@ impl Watch {
             if self.out_of_sync {
                 self.resync().await?;
                 self.out_of_sync = false;
-                self.resyncs += 1;
                 self.state.events.push_back(Event::Resynced);
                 continue;
             }

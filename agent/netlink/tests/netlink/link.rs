@@ -24,9 +24,17 @@ fn interface_with_a_non_utf8_alias_is_listed_and_watched() {
 
             let links = link::list(&mut RequestSocket::open().unwrap()).unwrap();
             assert!(links.iter().any(|link| link.name == "front" && link.alias == "caf\u{fffd}"), "{links:?}");
-            let down = async { while !matches!(watch.next().await.unwrap(), Event::Link { now, .. } if !now.up) {} };
+            let down = async {
+                while watch.link("front").is_some_and(|link| link.up) {
+                    watch.next().await.unwrap();
+                }
+                tokio::time::timeout(std::time::Duration::from_millis(100), async {
+                    while watch.next().await.unwrap() != Event::Resynced {}
+                })
+                .await
+                .expect_err("a notification was lost");
+            };
             tokio::time::timeout(lab::TIMEOUT, down).await.unwrap();
-            assert_eq!(watch.resyncs(), 0);
         });
     });
 }

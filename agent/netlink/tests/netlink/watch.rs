@@ -137,7 +137,6 @@ fn overrun_triggers_a_resync() {
                     .await;
             }
             wait_for_event(&mut watch, "the resync is reported", |e| *e == Event::Resynced).await;
-            assert!(watch.resyncs() > 0, "the test did not overflow the queue");
             assert!(!watch.has_address(interface.index, vip));
         });
     });

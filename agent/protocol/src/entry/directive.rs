@@ -38,3 +38,13 @@ pub enum Directive {
     #[serde(rename = "halt")]
     StopCluster(bool),
 }
+
+impl Directive {
+    pub const fn group(&self) -> Option<&GroupId> {
+        match self {
+            Self::Ban { group, .. } | Self::Unban { group, .. } | Self::BeginTemporaryMove { group, .. } => Some(group),
+            Self::EndTemporaryMove { group } | Self::Clear { group } => Some(group),
+            Self::StopCluster(_) => None,
+        }
+    }
+}

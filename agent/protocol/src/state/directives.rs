@@ -59,12 +59,7 @@ impl Directives {
 
 pub(super) fn apply(state: &mut State, what: &entry::Directive) -> Result<Vec<Effect>, Refusal> {
     use entry::Directive::{Ban, BeginTemporaryMove, Clear, EndTemporaryMove, StopCluster, Unban};
-    let (Ban { group, .. }
-    | Unban { group, .. }
-    | BeginTemporaryMove { group, .. }
-    | EndTemporaryMove { group }
-    | Clear { group }) = what
-    else {
+    let Some(group) = what.group() else {
         state.directives.cluster_stopped = *what == StopCluster(true);
         return Ok(vec![Effect::Directive(what.clone())]);
     };

@@ -119,7 +119,7 @@ impl Log {
         let dir = config.dir;
         let io = |source| LogError::Io { path: dir.clone(), source };
         fs::create_dir_all(&dir).map_err(io)?;
-        let lock = lock(&dir)?;
+        let lock = lock_directory(&dir)?;
         segment::remove_unfinished(&dir).map_err(io)?;
         let mut recovered = recover::recover(&dir, config.segment_bytes)?;
         if recovered.torn {
@@ -332,7 +332,7 @@ impl LogCache {
     }
 }
 
-fn lock(dir: &Path) -> Result<File, LogError> {
+fn lock_directory(dir: &Path) -> Result<File, LogError> {
     let path = dir.join("lock");
     let file = File::create(&path).map_err(|source| LogError::Io { path, source })?;
     flock(&file, FlockOperation::NonBlockingLockExclusive).map_err(|_| LogError::InUse { path: dir.to_owned() })?;

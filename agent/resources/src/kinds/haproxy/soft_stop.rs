@@ -16,7 +16,6 @@ use super::{
     phase::SharedState,
     reload,
     runtime::RuntimeError,
-    users::lock,
 };
 use crate::{FileHooks as _, Operation};
 use baton_haproxy::{

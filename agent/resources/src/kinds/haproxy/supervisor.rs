@@ -103,7 +103,7 @@ impl Supervisor {
         if let ManagedBy::Systemd(name) = &self.setup.spec.managed {
             unit::start_if_failed(name);
         }
-        while !self.is_shutting_down() {
+        while !self.shared.is_dismissed() {
             match self.bring_up() {
                 Ok(running) => {
                     self.handle_start(&Arc::new(running));
@@ -202,14 +202,14 @@ impl Supervisor {
             }
             self.restarts.push_back(clock::now());
         }
-        self.launch(!self.is_shutting_down()).map_err(|reason| StartFailure { reason, retry_after: RETRY_DELAY })
+        self.launch(!self.shared.is_dismissed()).map_err(|reason| StartFailure { reason, retry_after: RETRY_DELAY })
     }
 
     /// Gives systemd the time to restart the unit of an HAProxy that has ended.
     fn await_unit(&self, previous: &Running) -> Option<Running> {
         let name = self.unit_of(previous)?;
         let mut deadline = Instant::now() + UNIT_TIMEOUT;
-        while Instant::now() < deadline && !self.is_shutting_down() {
+        while Instant::now() < deadline && !self.shared.is_dismissed() {
             if let Ok(running) = self.launch(false) {
                 return Some(running);
             }
@@ -232,7 +232,7 @@ impl Supervisor {
             if began.elapsed() >= SLOW_START {
                 self.shared.announce(Phase::Starting);
             }
-            !self.is_shutting_down()
+            !self.shared.is_dismissed()
         })
     }
 
@@ -253,7 +253,7 @@ impl Supervisor {
     /// Supervises HAProxy until it dies, a restart is requested, or the thread must exit.
     fn watch(&mut self) {
         let mut exit_watches = ExitWatches::default();
-        while !self.is_shutting_down() {
+        while !self.shared.is_dismissed() {
             let Phase::Up(running) = self.shared.phase() else { return };
             exit_watches.track(&self.setup, self.exits.as_deref(), &running);
             let mut fds = vec![self.shared.supervisor.as_fd(), running.master.as_fd(), running.worker.as_fd()];
@@ -323,7 +323,7 @@ impl Supervisor {
                 return true;
             }
             let limit = if is_replaced(before) { RELOADED_WORKER_TIMEOUT } else { NEW_WORKER_TIMEOUT };
-            if before.master.has_exited() || timer.has_expired(&before.master, limit) || self.is_shutting_down() {
+            if before.master.has_exited() || timer.has_expired(&before.master, limit) || self.shared.is_dismissed() {
                 return false;
             }
             std::thread::sleep(NEW_WORKER_POLL_INTERVAL);
@@ -365,9 +365,5 @@ impl Supervisor {
                 process.terminate(TERMINATE_TIMEOUT);
             }
         }
-    }
-
-    fn is_shutting_down(&self) -> bool {
-        self.shared.is_dismissed()
     }
 }

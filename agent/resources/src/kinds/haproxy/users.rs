@@ -8,7 +8,6 @@ use std::{
 
 use super::{Contact, Setup, readiness::Findings};
 use crate::{HealthEvent, Notifier, ResourceEvent};
-pub use baton_haproxy::lock;
 use baton_host::lock;
 use baton_types::{
     health::catalog,

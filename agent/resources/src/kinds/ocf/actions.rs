@@ -36,7 +36,7 @@ impl Ocf {
         self.run_action_with(operation, action, interval, until, Extras::default()).await
     }
 
-    pub(super) async fn run_action_with(
+    async fn run_action_with(
         &self,
         operation: Operation,
         action: &'static str,
@@ -95,7 +95,17 @@ impl Ocf {
         action: &'static str,
         until: Instant,
     ) -> Result<(), ResourceError> {
-        match self.run_action(operation, action, Duration::ZERO, until).await? {
+        self.require_success_with(operation, action, until, Extras::default()).await
+    }
+
+    pub(super) async fn require_success_with(
+        &self,
+        operation: Operation,
+        action: &'static str,
+        until: Instant,
+        extras: Extras<'_>,
+    ) -> Result<(), ResourceError> {
+        match self.run_action_with(operation, action, Duration::ZERO, until, extras).await? {
             (Code::Success, _) => Ok(()),
             (code, outcome) => Err(self.action_error(operation, action, code, &outcome)),
         }

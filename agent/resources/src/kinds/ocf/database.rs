@@ -11,7 +11,7 @@ use baton_types::{
 use tokio::time::{Instant, sleep, timeout_at};
 use tracing::warn;
 
-use super::{Code, Ocf, actions::Extras, roles};
+use super::{Ocf, actions::Extras, roles};
 use crate::{
     Departure, Health, Operation, ResourceError, Switchover, Work,
     databases::{Outcome, Server, Start, audit::Finding, session::QueryError},
@@ -108,10 +108,7 @@ impl Managed {
         let Start::ByAgent(parameters) = start else { return Ok(()) };
         let extras = Extras { parameters: &parameters, ..Extras::default() };
         tokio::select! {
-            result = ocf.run_action_with(operation, "start", Duration::ZERO, until, extras) => match result? {
-                (Code::Success, _) => Ok(()),
-                (code, outcome) => Err(ocf.action_error(operation, "start", code, &outcome)),
-            },
+            result = ocf.require_success_with(operation, "start", until, extras) => result,
             // The `pgsql` agent would wait for a dead server until the timeout.
             () = self.exited_early() => Ok(()),
         }

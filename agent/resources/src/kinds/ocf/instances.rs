@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use super::{Code, Ocf, actions::Extras, tools};
+use super::{Ocf, actions::Extras, tools};
 use crate::{Operation, ResourceError};
 use baton_host::process;
 use baton_types::{attribute::Attribute, ids::Epoch};
@@ -144,20 +144,8 @@ pub(super) async fn notify_before(ocf: &Ocf, operation: Operation, action: &'sta
 
 /// Runs the `notify` action. As in Pacemaker, a failure is only logged.
 async fn notify(ocf: &Ocf, operation: Operation, notification: Notification<'_>, until: Instant) {
-    let error = match ocf
-        .run_action_with(
-            operation,
-            "notify",
-            Duration::ZERO,
-            until,
-            Extras { notification: Some(notification), ..Extras::default() },
-        )
-        .await
-    {
-        Ok((Code::Success, _)) => return,
-        Ok((code, outcome)) => ocf.action_error(operation, "notify", code, &outcome),
-        Err(error) => error,
-    };
+    let extras = Extras { notification: Some(notification), ..Extras::default() };
+    let Err(error) = ocf.require_success_with(operation, "notify", until, extras).await else { return };
     warn!(
         resource = ocf.label,
         when = %notification.when,

@@ -31,8 +31,8 @@ use self::{
     peers::{AttributeStore, Peers},
 };
 use crate::{
-    Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, ReloadStep, Reloadable, Resource,
-    ResourceError, ResourceInfo, Restartable, Standby, StandbyMode, Switchover, Timeouts, Work,
+    Capabilities, Context, Health, Notifier, Operation, Promotable, Readiness, Reloadable, Resource, ResourceError,
+    ResourceInfo, Restartable, Standby, StandbyMode, Switchover, Timeouts, Work,
     command_runner::{CommandResult, CommandRunner},
     replica_set::{Follower, Published, Replicas, Task},
 };
@@ -439,21 +439,5 @@ impl Promotable for Ocf {
 
     fn prefers_failover(&self) -> bool {
         self.replicas.as_ref().is_some_and(|replicas| replicas.prefers_failover(self.durability))
-    }
-}
-
-impl Reloadable for Ocf {
-    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
-        Work::pending(async move {
-            if !self.load_metadata().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
-                return Err(ResourceError::no_reload(&self.label, "its resource agent has no `reload` action"));
-            }
-            match step {
-                ReloadStep::Validate => Ok(()),
-                ReloadStep::Apply => {
-                    self.require_success(Operation::Reload, "reload", action_deadline(self.common.timeouts.start)).await
-                }
-            }
-        })
     }
 }

@@ -1,4 +1,4 @@
-//! Restarts and rebuilds that an operator requests for a resource with replicas. Its ordinary stop only
+//! The reloads, restarts and rebuilds that an operator requests. The ordinary stop of a resource with replicas only
 //! demotes the instance.
 
 use baton_replication::Durability;
@@ -6,7 +6,9 @@ use baton_types::ids::Epoch;
 use tokio::time::{Instant, timeout};
 
 use super::{Ocf, action_deadline, database::Managed, roles};
-use crate::{Operation, ReplicaOperation, ResourceError, Restartable, Work, replica_set::within};
+use crate::{
+    Operation, ReloadStep, Reloadable, ReplicaOperation, ResourceError, Restartable, Work, replica_set::within,
+};
 
 const RESTART: Operation = Operation::Restart;
 
@@ -96,6 +98,22 @@ impl Restartable for Ocf {
             ReplicaOperation::Restart => Work::pending(self.restart_replica()),
             ReplicaOperation::Rebuild => Work::pending(self.rebuild_replica(false)),
             ReplicaOperation::DiscardAndRebuild => Work::pending(self.rebuild_replica(true)),
+        })
+    }
+}
+
+impl Reloadable for Ocf {
+    fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
+        Work::pending(async move {
+            if !self.load_metadata().await.is_ok_and(|meta| meta.action("reload", false).is_some()) {
+                return Err(ResourceError::no_reload(&self.label, "its resource agent has no `reload` action"));
+            }
+            match step {
+                ReloadStep::Validate => Ok(()),
+                ReloadStep::Apply => {
+                    self.require_success(Operation::Reload, "reload", action_deadline(self.common.timeouts.start)).await
+                }
+            }
         })
     }
 }
