@@ -23,7 +23,7 @@ pub fn eligibility(core: &Core, group: &GroupId, before: Before) -> Fitness {
     let has_lower_score = before.score.is_some_and(|score| core.own_score(group) < score);
     if before.was_running && obstacles.contains(&Ineligibility::NotPrimary) {
         Fitness::Failed("no longer finds its primary on this node".to_owned())
-    } else if ctx.view.interface_loss(group).is_some() {
+    } else if obstacles.contains(&Ineligibility::InterfaceDown) {
         Fitness::Failed("needs an interface that is down".to_owned())
     } else if has_lower_score {
         Fitness::Failed("has a weighted check that fails".to_owned())

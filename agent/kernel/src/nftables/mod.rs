@@ -162,7 +162,8 @@ impl NftablesGate {
 
     pub fn set_vips(&self, vips: &[VipRow]) -> Result<(), KernelError> {
         *lock(&self.vips) = vips.into();
-        self.rewrite()
+        let is_current = lock(&self.state).installed.as_ref().is_some_and(|it| *it.vips == *vips && !it.is_uncertain);
+        if is_current { Ok(()) } else { self.rewrite() }
     }
 
     /// Copies a slot's role from the tables. Whatever it no longer permits is blocked when this returns. If an

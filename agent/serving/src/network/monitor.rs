@@ -13,6 +13,7 @@ use baton_host::{address_book, clock, repeats::LogThrottle};
 use baton_kernel::{Interface, Kernel, Tables, interfaces::Interfaces};
 use baton_netlink::{
     address::host_prefix,
+    link::Link,
     watch::{self, Watch},
 };
 
@@ -124,7 +125,11 @@ impl NetworkMonitor {
         {
             self.tables.steering().set_client_mac(now.index, mac.0);
         }
-        if matches!(event, watch::Event::Link { .. }) || network.changes_interfaces(&event) {
+        let is_used = |link: &Link| {
+            backplane.iter().any(|name| link.has_name(name))
+                || network.client_interfaces().any(|(it, _)| link.has_name(it))
+        };
+        if matches!(&event, watch::Event::Link { now, .. } if is_used(now)) || network.changes_interfaces(&event) {
             steering.configure(&self.store.config(), network, backplane);
         }
         let is_served = |group: &GroupId| {
