@@ -1,7 +1,7 @@
 # A Baton member in a container. docs/how-to/containers.md explains the settings.
 services:
   baton:
-    image: localhost/baton:0.4.0
+    image: localhost/baton:0.5.0
     network_mode: host
     cap_add:
       - NET_ADMIN

@@ -14,7 +14,7 @@ spec:
   terminationGracePeriodSeconds: 30
   containers:
     - name: baton
-      image: localhost/baton:0.4.0
+      image: localhost/baton:0.5.0
       imagePullPolicy: Never
       env:
         # Messages then name the commands for a static pod.
