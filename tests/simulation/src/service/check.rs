@@ -159,7 +159,10 @@ impl World {
         let lost = last.end.min(end) - last.start;
         let is_reported_already = self.services.reported[slot].0.iter().any(|it| (last.end..end).contains(&it.at));
         let has_just_ended = end.saturating_sub(last.end) < self.timing.hold_ns();
-        if has_just_ended && !is_reported_already && lost > longest? + self.tolerance() {
+        // An owner that forwards to a dead target reports a recovery before it can know, and thus splits the outage.
+        let parts = self.services.reported[slot].0.iter().filter(|it| (last.start..last.end.min(end)).contains(&it.at));
+        let earlier: u64 = parts.filter_map(|it| Some(nanos(it.downtime?.at_least()))).sum();
+        if has_just_ended && !is_reported_already && lost > earlier + longest? + self.tolerance() {
             return Some(format!("was down for {downtime:?}, but its client lost {} ms", lost / MILLISECOND));
         }
         None
