@@ -118,6 +118,16 @@ fn a_node_that_is_cut_off_during_an_extension_does_not_call_its_partners_group_d
 }
 
 #[test]
+fn an_outage_that_is_reported_in_two_parts_adds_up() {
+    assert_eq!(run_once(44_000_369, &Options::default(), false).violation, None);
+}
+
+#[test]
+fn a_move_proves_no_service_once_its_drain_has_ended() {
+    assert_eq!(run_once(44_001_731, &Options::default(), false).violation, None);
+}
+
+#[test]
 fn under_lasting_faults_clusters_serve_and_recover() {
     let (options, seeds) = (Options { lasting: true, ..Options::default() }, (seeds(0) / 15).max(90));
     let summary = first_failing(first(), seeds, &options, threads(), |_| ());

@@ -214,7 +214,7 @@ impl GroupWatch {
             Some(_) if seen.may_be_reloading(owner) => Evidence::Nothing,
             Some(_) => Evidence::Down(Certainty::Known),
             None if is_serving && !sends_reports(seen, owner) => Evidence::Served,
-            None if is_serving && self.stage == Stage::TakingOver => Evidence::StillServed,
+            None if is_serving && self.stage == Stage::TakingOver && self.is_draining(seen) => Evidence::StillServed,
             None => Evidence::Nothing,
         }
     }
