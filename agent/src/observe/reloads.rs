@@ -14,6 +14,8 @@ use baton_serving::{
 
 /// A reload that takes longer is reported like any other delay.
 pub const RELOAD_TIME: Nanos = 4_000 * MILLISECOND;
+/// A new agent is ready before it has examined its resources, and its first reports are incomplete.
+const EXAMINATION_TIME: Nanos = 500 * MILLISECOND;
 
 /// What one snapshot shows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,6 +32,9 @@ enum Phase {
     Reloading {
         since: Nanos,
     },
+    Examining {
+        since: Nanos,
+    },
     /// The member is absent, or has not been ready since it was.
     Away,
 }
@@ -37,15 +42,21 @@ enum Phase {
 impl Phase {
     const fn after(self, sight: Sight, now: Nanos) -> Self {
         match (self, sight) {
+            (Self::Reloading { .. }, Sight::Ready) if self.is_reloading(now) => Self::Examining { since: now },
+            (Self::Examining { .. }, Sight::Ready) if self.is_reloading(now) => self,
             (_, Sight::Ready) => Self::Ready,
             (_, Sight::Absent) => Self::Away,
-            (Self::Ready, Sight::Between) => Self::Reloading { since: now },
+            (Self::Ready | Self::Examining { .. }, Sight::Between) => Self::Reloading { since: now },
             (unchanged, Sight::Between) => unchanged,
         }
     }
 
     const fn is_reloading(self, now: Nanos) -> bool {
-        matches!(self, Self::Reloading { since } if now < since + RELOAD_TIME)
+        match self {
+            Self::Reloading { since } => now < since + RELOAD_TIME,
+            Self::Examining { since } => now < since + EXAMINATION_TIME,
+            Self::Ready | Self::Away => false,
+        }
     }
 }
 
@@ -102,7 +113,9 @@ mod tests {
     #[test]
     fn only_a_ready_member_that_keeps_sending_heartbeats_reloads_and_only_briefly() {
         assert!(is_reloading(&[Ready, Between, Between]));
-        assert!(!is_reloading(&[Ready, Between, Ready]));
+        assert!(is_reloading(&[Ready, Between, Ready]), "it has yet to examine its resources");
+        assert!(!is_reloading(&[Ready, Between, Ready, Ready]));
+        assert!(!is_reloading(&[Between, Ready]), "it has started");
         assert!(!is_reloading(&[Between]), "it is starting");
         assert!(!is_reloading(&[Ready, Between, Absent, Between]), "it has restarted");
         assert!(!is_reloading(&[Ready, Between, Between, Between, Between, Between]), "it is stuck");

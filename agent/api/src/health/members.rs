@@ -87,7 +87,8 @@ fn faults(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
 fn partitions(status: &StatusReport, member: &VoterStatus) -> Vec<Condition> {
     let mut found = Vec::new();
     for other in status.voters.iter().filter(|other| other.id > member.id && other.liveness == Liveness::Alive) {
-        if member.votes && other.votes && !member.is_connected_to(other) {
+        let is_reconnecting = member.reloading || other.reloading;
+        if member.votes && other.votes && !member.is_connected_to(other) && !is_reconnecting {
             let cause = format!("{} and {} cannot reach each other", member.name, other.name);
             let problem = member_problem(&member.name, &catalog::MEMBERS_PARTITIONED, cause).on(&other.name);
             found.push(problem.next("Check the firewall and the backplane between them"));
@@ -102,7 +103,9 @@ pub(super) fn is_due_to_change(status: &StatusReport, problem: &Condition) -> bo
     if [catalog::CONFIGURATION_MISMATCH.code, catalog::RUNTIME_STATE_DIFFERS.code].contains(&code) {
         members.any(|member| member.installing && member.liveness == Liveness::Alive)
     } else {
-        code == catalog::NO_FORWARDING.code && members.any(|member| status.is_migrating(member))
+        // These compare two nodes, of which one has not yet looked at its network and its service.
+        let needs_partner = [catalog::NO_FORWARDING.code, catalog::NOT_READY.code].contains(&code);
+        needs_partner && members.any(|member| member.reloading || status.is_migrating(member))
     }
 }
 

@@ -395,6 +395,18 @@ fn a_reload_and_a_rollout_are_no_problem_while_they_last() {
 }
 
 #[test]
+fn a_standby_is_not_compared_with_an_owner_that_reloads() {
+    let level = |reloading| {
+        let health = health(|r| {
+            r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::Unready]);
+            r.voters[0].reloading = reloading;
+        });
+        health.level()
+    };
+    assert_eq!([level(true), level(false)], [Level::Ok, Level::Degraded]);
+}
+
+#[test]
 fn a_cutover_holds_a_standby_without_a_warning_until_that_member_has_finished() {
     let level = |unfinished: &[&str]| {
         let progress = Progress::initial(Side::Baton);
@@ -404,7 +416,7 @@ fn a_cutover_holds_a_standby_without_a_warning_until_that_member_has_finished() 
         });
         let health = health(|r| {
             r.groups[0].candidates.clear();
-            r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::StartingOrStopping]);
+            r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::StartingOrStopping, Ineligibility::Unready]);
             r.conditions = vec![Problem::reported(catalog::NO_FORWARDING.on_machine("v2", "cannot forward"), "v2")];
             r.migration = serde_json::from_value(migration.clone()).unwrap();
         });
