@@ -391,9 +391,12 @@ impl Standby for Haproxy {
 impl Reloadable for Haproxy {
     fn reload(&mut self, step: ReloadStep) -> Work<'_, ()> {
         match (step, self.running().is_ok()) {
-            (ReloadStep::Validate, true) => Work::pending(
-                self.with_running(Operation::Reload, |setup, running, _| reload::validate(setup, running)),
-            ),
+            (ReloadStep::Validate, true) => {
+                Work::pending(self.with_running(Operation::Reload, |setup, running, shared| {
+                    let _reloading = baton_host::lock(&shared.reloading);
+                    reload::validate(setup, running)
+                }))
+            }
             (ReloadStep::Validate, false) => Work::pending(self.validate_file(Operation::Reload)),
             (ReloadStep::Apply, true) => Work::pending(
                 self.with_running(Operation::Reload, |setup, _, shared| reload::load_files(setup, shared)),

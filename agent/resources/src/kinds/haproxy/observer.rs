@@ -194,7 +194,9 @@ impl Observer {
                  {reload}, and restart HAProxy if this warning remains"
             ));
         }
-        let changed = outdated::changed_file(&self.setup, running);
+        // On a busy machine, a reload that has begun can take longer than the delay.
+        let is_reloading = self.shared.reloading.try_lock().is_err();
+        let changed = outdated::changed_file(&self.setup, running).filter(|_| !is_reloading);
         self.outdated_since = changed.as_ref().map(|_| self.outdated_since.unwrap_or_else(Instant::now));
         if let Some(file) = changed
             && self.outdated_since.is_some_and(|since| since.elapsed() >= RELOAD_DELAY)
