@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use baton_netlink::{RequestSocket, link};
 
-use crate::{baton::Baton, process, scene::Scene, topology::Machine, wait};
+use crate::{baton::Baton, scene::Scene, topology::Machine, wait};
 
 /// A route guard exits at its next check after the agent has stopped.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ const THREADS_MARGIN: usize = 32;
 /// The highest resource usage of any agent in a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Footprint {
-    /// The resident memory in bytes.
+    /// The resident heap and stacks in bytes. The pages of the program and of BPF maps have a fixed limit.
     pub memory: u64,
     /// The number of open files and sockets.
     pub files: usize,
@@ -48,8 +48,10 @@ impl Footprint {
     /// Measures the agent of one machine.
     pub fn of(pid: u32, machine: &Machine, bpffs: &Path) -> Result<Self> {
         let process = PathBuf::from(format!("/proc/{pid}"));
+        let status = fs::read_to_string(process.join("status"))?;
+        let kibibytes = status.lines().find_map(|line| line.strip_prefix("RssAnon:")?.split_whitespace().next());
         Ok(Self {
-            memory: process::usage(pid)?.1,
+            memory: kibibytes.context("the kernel does not report anonymous memory")?.parse::<u64>()? << 10,
             files: fs::read_dir(process.join("fd"))?.count(),
             threads: fs::read_dir(process.join("task"))?.count(),
             pins: count_pins(bpffs, tunnel_index(machine)?)?,
