@@ -56,6 +56,10 @@ pub struct Variation<'a> {
     pub commands: &'a str,
     /// Further parameters of the resource agent, in TOML.
     pub parameters: &'a str,
+    /// Further lines for the setup script of [`Booted::boot`].
+    pub additions: &'a str,
+    /// Whether the third machine runs the database too, instead of being an arbiter.
+    pub has_three_nodes: bool,
 }
 
 /// A database on two nodes, with a third machine for the quorum.
@@ -75,15 +79,20 @@ impl DatabaseSite {
 
     pub fn with_variation(engine: Engine, profile: Profile, variation: &Variation<'_>) -> Result<Self> {
         const TABLE: &str = "[group.resource.parameters]";
-        let group = engine.example()?.replace(TABLE, &format!("{TABLE}\n{}", variation.parameters));
+        let mut group = engine.example()?.replace(TABLE, &format!("{TABLE}\n{}", variation.parameters));
+        let mut spec = Spec::standard("database");
+        if variation.has_three_nodes {
+            spec = Spec { nodes: 3, arbiter: false, ..spec };
+            group = group.replace("lb1 lb2", "lb1 lb2 lb3");
+        }
         let agents = Managed::new(example::with_group(&group, Baton::new(profile).accepting_changes())?)
-            .with_additions(&engine::additions()?)
+            .with_additions(&format!("{}\n{}", engine::additions()?, variation.additions))
             .with_file("/etc/hosts", HOSTS)
             .with_file("/etc/systemd/system/baton.service.d/off.conf", "[Service]\nRestart=no\n")
             .with_file("/root/prepare.sh", &format!("{}\n{}", engine.preparation()?, variation.commands))
             .with_file("/etc/systemd/system/prepare.service", PREPARE_UNIT)
             .with_enabled("prepare");
-        let scene = Scene::builder(Spec::standard("database"))?.without_probe().start(Box::new(agents))?;
+        let scene = Scene::builder(spec)?.without_probe().start(Box::new(agents))?;
         let writer = Writer::start(scene.client()?, engine, vec![VIP4]);
         Ok(Self { writer, peer_machines: Vec::new(), scene, engine })
     }
@@ -98,19 +107,21 @@ impl DatabaseSite {
         Ok(self.run(node, &self.engine.as_administrator(statements))?.trim().to_owned())
     }
 
-    /// Waits until the replica has exactly the rows that the primary has now.
+    /// Waits until every replica has exactly the rows that the primary has now.
     pub fn compare_servers(&self, primary: usize) -> Result<()> {
         let read = |node: usize| self.writer.read(self.scene.lab.nodes[node].client_addresses.context("no address")?.0);
-        wait::until(TIMEOUT, "equal contents on both servers", || {
-            let expected = read(primary)?;
-            std::thread::sleep(POLL_INTERVAL);
-            Ok(read(1 - primary)?.range(..=expected.last().context("the primary is empty")?).eq(&expected))
+        (0..self.scene.lab.nodes.len()).filter(|node| *node != primary).try_for_each(|replica| {
+            wait::until(TIMEOUT, "equal contents on both servers", || {
+                let expected = read(primary)?;
+                std::thread::sleep(POLL_INTERVAL);
+                Ok(read(replica)?.range(..=expected.last().context("the primary is empty")?).eq(&expected))
+            })
         })
     }
 
-    /// Runs a command of Baton on the arbiter.
+    /// Runs a command of Baton on the third machine.
     pub fn baton(&self, arguments: &[&str]) -> Result<String> {
-        Baton::command(&self.scene.lab, self.scene.lab.arbiter.as_ref().context("the lab has no arbiter")?, arguments)
+        Baton::command(&self.scene.lab, self.scene.lab.voters().nth(2).context("the lab has two members")?, arguments)
     }
 
     /// Adds the logs to an error.

@@ -3,6 +3,7 @@
 mod access;
 mod assumptions;
 mod copies;
+mod power;
 mod routine;
 
 use std::time::Duration;
@@ -48,6 +49,18 @@ fn operate(site: &DatabaseSite, action: &str, options: &str) -> Result<String> {
         Engine::Redis => "redis",
     };
     site.run(0, &format!("baton resource {action} {GROUP} {name} --timeout 2m {options}"))
+}
+
+/// Applies a `sed` script to the configuration of all members.
+fn change_configuration(site: &mut DatabaseSite, script: &str) -> Result<()> {
+    // The lab's arbiter has its key in another directory.
+    let dir = site.scene.lab.dir().path().display();
+    for node in 0..2 {
+        site.run(node, &format!("install -D -m 600 -t {dir} /etc/baton/cluster.key"))?;
+    }
+    let edit = format!("sed 's|/etc/baton|{dir}|; {script}' /etc/baton/baton.toml >/root/new.toml");
+    site.run(0, &format!("{edit}; baton config apply --yes /root/new.toml"))?;
+    site.wait_for_redundancy().map(drop)
 }
 
 fn on(node: usize) -> String {
@@ -138,6 +151,40 @@ fn asynchronous_postgresql_under_paf_loses_nothing_while_its_machine_lives() -> 
         site.run(primary, "systemctl stop baton; systemctl start baton")?;
         ensure!(site.wait_for_redundancy()? != primary && site.take_diverged(primary)?.is_empty());
         Ok(())
+    })
+}
+
+#[test]
+fn of_three_postgresql_nodes_the_one_that_has_all_writes_takes_over() -> Result<()> {
+    varied(Engine::PostgreSql, &Variation { has_three_nodes: true, ..Variation::default() }, |site, _| {
+        survive(site, &[Fault::Move, Fault::PowerCut])?;
+        let primary = site.wait_for_redundancy()?;
+        let (behind, current) = ((primary + 1) % 3, (primary + 2) % 3);
+        site.inject(Fault::PowerCut, behind)?;
+        site.writer.wait_for_confirmations(TIMEOUT)?;
+        site.inject(Fault::PowerCut, primary)?;
+        // The node that is behind completes the quorum.
+        site.restore(behind)?;
+        site.writer.wait_for_confirmations(TIMEOUT)?;
+        site.restore(primary)?;
+        ensure!(site.wait_for_redundancy()? == current);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_backup_that_blocks_commits_causes_no_failover() -> Result<()> {
+    scenario(Engine::MariaDb, |site, primary| {
+        let before = server_pid(site, primary)?;
+        // This outlasts `monitor_timeout`.
+        site.run(
+            primary,
+            "systemd-run --unit backup mariadb -e 'BACKUP STAGE START; BACKUP STAGE BLOCK_COMMIT; DO SLEEP(20)'",
+        )?;
+        wait::until(TIMEOUT, "commits to wait", || Ok(site.writer.wait_for_writes(Duration::from_secs(3)).is_err()))?;
+        site.writer.wait_for_confirmations(TIMEOUT)?;
+        ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
+        survive(site, &[Fault::Move])
     })
 }
 

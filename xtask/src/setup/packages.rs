@@ -97,6 +97,8 @@ pub const FOR_TESTS: &[Dependency] = &[
     ("patroni", "patroni"),
     ("etcd", "etcd-server"),
     ("/usr/lib/python3/dist-packages/etcd/__init__.py", "python3-etcd"),
+    ("dnsmasq", "dnsmasq-base"),
+    ("/usr/share/i18n/locales/de_DE", "locales"),
     ("conntrackd", "conntrackd"),
     ("conntrack", "conntrack"),
     ("mariadbd-safe", "mariadb-server"),

@@ -69,20 +69,35 @@ fn redis_survives_a_rewritten_configuration() -> Result<()> {
     })
 }
 
+fn deny_baton(site: &mut DatabaseSite, primary: usize) -> Result<()> {
+    let before = server_pid(site, primary)?;
+    let rules = |edit| format!("sed -i '{edit}' /etc/postgresql/*/main/pg_hba.conf; pkill -HUP -ox postgres; sleep 1");
+    site.run(primary, &rules("1i local all all scram-sha-256"))?;
+    site.run(primary, "pkill -x psql")?;
+    wait_for_status(site, 1 - primary, "Baton cannot query the server")?;
+    // This outlasts `monitor_timeout`.
+    std::thread::sleep(Duration::from_secs(13));
+    site.run(primary, &rules("1d"))?;
+    ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
+    Ok(())
+}
+
 #[test]
 fn a_primary_that_denies_baton_is_reported_and_keeps_serving() -> Result<()> {
-    scenario(Engine::PostgreSql, |site, primary| {
-        let before = server_pid(site, primary)?;
-        let rules =
-            |edit| format!("sed -i '{edit}' /etc/postgresql/*/main/pg_hba.conf; pkill -HUP -ox postgres; sleep 1");
-        site.run(primary, &rules("1i local all all scram-sha-256"))?;
-        site.run(primary, "pkill -x psql")?;
-        wait_for_status(site, 1 - primary, "Baton cannot query the server")?;
-        // This outlasts `monitor_timeout`.
-        std::thread::sleep(Duration::from_secs(13));
-        site.run(primary, &rules("1d"))?;
-        ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
-        Ok(())
+    scenario(Engine::PostgreSql, deny_baton)
+}
+
+#[test]
+fn postgresql_with_translated_messages_is_replaced_only_if_it_fails() -> Result<()> {
+    let commands = "localedef -i de_DE -f UTF-8 de_DE.UTF-8; echo \"lc_messages = 'de_DE.UTF-8'\" >>conf.d/baton.conf";
+    varied(Engine::PostgreSql, &Variation { commands, ..Variation::default() }, |site, primary| {
+        expect_refusal(site.sql(primary, "SELECT 1 / 0"), "Division durch Null")?;
+        site.run(primary, "sed -i '1i local all all reject' /etc/postgresql/*/main/pg_hba.conf")?;
+        site.run(primary, "pkill -HUP -ox postgres; sleep 1; pkill -x psql")?;
+        wait_for_status(site, 1 - primary, "lehnt Verbindung ab")?;
+        site.run(primary, "sed -i 1d /etc/postgresql/*/main/pg_hba.conf")?;
+        deny_baton(site, primary)?;
+        survive(site, &[Fault::Move, Fault::Crash])
     })
 }
 
@@ -92,7 +107,7 @@ fn postgresql_uses_the_monitor_password_and_reports_an_outdated_password_file() 
         runuser -u postgres -- psql -c "ALTER ROLE postgres PASSWORD 'other'"; pg_ctlcluster $version main stop
         sed -i '/^local/s/peer/scram-sha-256/' pg_hba.conf"#;
     let parameters = "monitor_user = \"postgres\"\nmonitor_password = \"other\"\nreplication_slot_name = \"pair\"";
-    varied(Engine::PostgreSql, &Variation { commands, parameters }, |site, primary| {
+    varied(Engine::PostgreSql, &Variation { commands, parameters, ..Variation::default() }, |site, primary| {
         site.run(primary, &format!(r#"{} -c "ALTER ROLE replicator PASSWORD 'second'""#, site.engine.client(VIP4)))?;
         wait_for_status(site, primary, "could not reconnect")?;
         for node in 0..2 {
@@ -109,14 +124,7 @@ fn a_changed_password_reaches_a_mariadb_replica_without_any_host_name() -> Resul
         let before = [server_pid(site, 0)?, server_pid(site, 1)?];
         site.sql(primary, "ALTER USER replicator IDENTIFIED BY 'second'")?;
         wait_for_status(site, primary, "could not reconnect")?;
-        // The lab's arbiter has its key in another directory.
-        let dir = site.scene.lab.dir().path().display();
-        for node in 0..2 {
-            site.run(node, &format!("install -D -m 600 -t {dir} /etc/baton/cluster.key"))?;
-        }
-        let edit = format!("sed 's/CHANGE-ME/second/; s|/etc/baton|{dir}|' /etc/baton/baton.toml >/root/new.toml");
-        site.run(primary, &format!("{edit}; baton config apply --yes /root/new.toml"))?;
-        site.wait_for_redundancy()?;
+        change_configuration(site, "s/CHANGE-ME/second/")?;
         site.sql(primary, "KILL USER replicator")?;
         audit(site)?;
         ensure!(site.wait_for_redundancy()? == primary && before == [server_pid(site, 0)?, server_pid(site, 1)?]);

@@ -102,7 +102,7 @@ fn redis_keeps_its_writes_when_both_servers_die_and_reports_a_setting_that_would
 fn postgresql_reports_rules_and_settings_that_only_one_node_has() -> Result<()> {
     let commands = r#"echo "host all all 10.77.0.$(hostname | tr -d lb | tr 12 21)/32 md5" >>pg_hba.conf"#;
     let parameters = r#"start_opt = '-c log_line_prefix="%m %p "'"#;
-    varied(Engine::PostgreSql, &Variation { commands, parameters }, |site, primary| {
+    varied(Engine::PostgreSql, &Variation { commands, parameters, ..Variation::default() }, |site, primary| {
         let allow = "echo 'host app app 198.51.100.0/24 ldap ldapserver=localhost ldapbasedn=x ldapbindpasswd=hunter2' \
             | tee -a /etc/postgresql/*/main/pg_hba.conf";
         site.run(primary, allow)?;

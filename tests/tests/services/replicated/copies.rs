@@ -28,6 +28,20 @@ fn mariadb_is_rebuilt_exactly_and_keeps_two_copies() -> Result<()> {
 }
 
 #[test]
+fn mariadb_is_copied_in_a_cluster_with_an_admin_key() -> Result<()> {
+    scenario(Engine::MariaDb, |site, primary| {
+        let key = site.run(0, "baton key generate /etc/baton/admin.key >&2; base64 /etc/baton/admin.key")?;
+        site.run(1, &format!("echo '{key}' | base64 -d | install -m 600 /dev/stdin /etc/baton/admin.key"))?;
+        change_configuration(site, r#"s|^.cluster.$|&\nadmin_key_file = "/etc/baton/admin.key"|"#)?;
+        // Only a copy brings this table to the replica.
+        site.sql(primary, "SET sql_log_bin = 0; CREATE TABLE own (n int)")?;
+        operate(site, "rebuild", &on(1 - primary))?;
+        site.sql(1 - primary, "SELECT 1 FROM own")?;
+        survive(site, &[Fault::Move])
+    })
+}
+
+#[test]
 fn redis_is_rebuilt_exactly_and_keeps_two_copies() -> Result<()> {
     scenario(Engine::Redis, rebuild_repeatedly)
 }
