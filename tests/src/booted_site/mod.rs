@@ -26,6 +26,11 @@ pub const VIP: &str = "192.0.2.10";
 pub const NODES: [&str; 2] = ["lb1", "lb2"];
 const MOUNTS: &str = "mount -t bpf bpf sys/fs/bpf\n";
 const FIRST_BOOT: &str = "rm -rf etc/systemd/system/*.wants etc/baton var/lib/baton\n";
+/// Removes what a machine's kernel would forget. Most of these commands fail if there is nothing to remove.
+const FORGET: &str = "ss --kill --all --tcp; nft flush ruleset; conntrack -F; ip address flush dev lo scope global
+for link in front0 bp0; do tc qdisc del dev $link clsact; ip link set $link xdpgeneric off; done
+for link in $(ip -o link | grep -o ' baton[^:@]*'); do ip link del $link; done
+sysctl net.ipv4.conf.front0.accept_local=0 net.ipv4.ip_nonlocal_bind=1";
 /// A busy test machine stalls for longer than the shortest lease.
 pub const PATIENT: &str = r#"sed -i "s/^.cluster.$/&\ninterval = \"50ms\"\nlease = \"400ms\"/""#;
 
@@ -177,6 +182,11 @@ impl BootedSite {
         let process = self.processes.get_mut(member).context("the member is off")?;
         wait::until(TIMEOUT, "a machine to shut down", || Ok(!process.is_running()))?;
         self.power_off(member)
+    }
+
+    /// Removes what the kernel of a member that is off would have lost, except its addresses.
+    pub fn forget(member: &Machine) -> Result<()> {
+        Ok(member.ns.command("sh").args(["-c", FORGET]).output().map(drop)?)
     }
 
     /// Boots a member that is off, without starting any unit. `additions` are those of [`Booted::boot`].

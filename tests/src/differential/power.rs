@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result};
 
 use super::balancers::Balancers;
 use crate::{
-    booted_site::NODES,
+    booted_site::{BootedSite, NODES},
     chaos::pair::{
         drop_frames,
         schedule::{Episode, Kind},
@@ -21,11 +21,6 @@ use crate::{
     topology::Machine,
 };
 
-/// Removes what a machine's kernel would forget. Most of these commands fail if there is nothing to remove.
-const FORGET: &str = "ss --kill --all --tcp; nft flush ruleset; conntrack -F; ip address flush dev lo scope global
-for link in front0 bp0; do tc qdisc del dev $link clsact; ip link set $link xdpgeneric off; done
-for link in $(ip -o link | grep -o ' baton[^:@]*'); do ip link del $link; done
-sysctl net.ipv4.conf.front0.accept_local=0 net.ipv4.ip_nonlocal_bind=1";
 const NETWORK_DOWN: &str = "address flush dev front0\nlink set front0 down\naddress flush dev bp0\nlink set bp0 down";
 
 impl Balancers {
@@ -68,7 +63,7 @@ impl Balancers {
 
     fn power_on(&mut self, member: usize) -> Result<()> {
         let (began, machine, data) = (Instant::now(), self.lab_machine(member)?, self.data_dir(member));
-        machine.ns.command("sh").args(["-c", FORGET]).output()?;
+        BootedSite::forget(&machine)?;
         machine.ns.ip(NETWORK_DOWN)?;
         self.network_up(&machine)?;
         fs::create_dir_all(&data)?;

@@ -99,6 +99,44 @@ fn two_masters_keep_their_virtual_mac_their_routes_and_their_ipv6_address() -> R
     Ok(())
 }
 
+#[test]
+fn the_importers_sample_passes_to_baton_and_back() -> Result<()> {
+    let sample = include_str!("../../../agent/import/tests/samples/keepalived/pair.conf");
+    // The kernel may lack IPVS.
+    let mut text = sample.split("virtual_server").next().unwrap_or_default().to_owned();
+    for (theirs, ours) in [
+        ("ens4", "front0"),
+        ("ens5", "bp0"),
+        ("ens9", "bp0"),
+        ("via 198.51.100.1", "via 192.0.2.31"),
+        ("198.51.100.11", "192.0.2.20"),
+        ("198.51.100.", "192.0.2."),
+        ("2001:db8:51:", "2001:db8:"),
+        ("10.20.0.1/16", "10.0.0.10/24"),
+        ("priority 150", "priority PRIORITY"),
+        ("pidof haproxy", "pidof nginx"),
+        ("unknown_word 7", ""),
+        // keepalived ignores an IPv6 address among IPv4 ones, and the rest of a line after a brace.
+        ("        2001:db8::10/64\n    }", "    }\n    virtual_ipaddress_excluded {\n        2001:db8::10/64\n    }"),
+        ("{ 10.0.0.10/24 }", "{\n10.0.0.10/24\n}"),
+    ] {
+        ensure!(text.contains(theirs), "the sample has no {theirs:?}");
+        text = text.replace(theirs, ours);
+    }
+    let site = Site::pair("sample")?;
+    site.run_on_nodes(
+        "for name in uplink changed; do printf '#!/bin/sh\\n' | install /dev/stdin /usr/local/sbin/$name.sh; done",
+    )?;
+    site.start_keepalived(&text)?;
+    site.start_trial()?;
+    let before = site.settings("lb1")?;
+    let clients = [VIP, "192.0.2.20", "2001:db8::10"].map(|vip| Client::start(&site, vip, "lb1"));
+    site.run("lb1", "baton cutover --yes; ip route show table 20 | grep default; ip rule | grep 'lookup 20'")?;
+    site.run("lb1", "baton cutover --rollback --yes")?;
+    site.check_settings("lb1", &before)?;
+    clients.into_iter().try_for_each(|client| client?.finish())
+}
+
 /// The kernel may lack IPVS, so keepalived has no virtual server here.
 #[test]
 fn the_keepalived_for_ipvs_and_the_one_for_vrrp_replace_each_other() -> Result<()> {

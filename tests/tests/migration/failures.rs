@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use baton_lab::booted_site::BootedSite;
 use serde_json::Value;
 
 use crate::{
@@ -140,6 +141,46 @@ fn the_standby_serves_if_the_master_loses_power_in_the_middle() -> Result<()> {
         site.run("lb2", "cat /run/states; test $(cat /run/states) = MASTER")?;
     }
     Ok(())
+}
+
+/// Cuts a node's power, and boots it with the units that are enabled.
+fn reset(site: &mut Site, node: &str) -> Result<()> {
+    let machine = site.scene.lab.voters().find(|machine| machine.name == node).cloned().context("no such node")?;
+    site.power_off(node)?;
+    BootedSite::forget(&machine)?;
+    machine.ns.ip(&format!("address flush dev front0 to {VIP}"))?;
+    site.power_on(&machine, "")?;
+    site.scene.lab.network_faults().heal()?;
+    let script = ": >/run/states; systemctl start nginx; \
+        for unit in keepalived baton; do ! systemctl is-enabled $unit || systemctl start $unit; done";
+    site.run(node, script).map(drop)
+}
+
+#[test]
+fn a_node_that_reboots_in_the_middle_restores_keepalived() -> Result<()> {
+    let mut site = Site::in_trial("reboot", "")?;
+    for (node, steps) in [("lb2", 3), ("lb1", 3), ("lb1", 4)] {
+        begin_cutover(&site, node, steps)?;
+        reset(&mut site, node)?;
+        await_keepalived(&site).with_context(|| format!("{node} rebooted after {steps} steps"))?;
+        site.await_output("lb2", &format!("ip address show to {VIP} | wc -l"), "0")?;
+    }
+    let client = Client::start(&site, VIP, "lb1")?;
+    site.run("lb1", "baton cutover --yes")?;
+    client.finish()
+}
+
+#[test]
+fn a_sysctl_that_cannot_be_restored_does_not_prevent_the_rollback() -> Result<()> {
+    const DIR: &str = "/proc/sys/net/ipv4/conf/front0";
+    let site = Site::in_trial("sysctl", NOTIFY)?;
+    let client = Client::start(&site, VIP, "lb1")?;
+    site.run("lb1", &format!("baton cutover --yes; mount -o bind,ro {DIR}/arp_announce {DIR}/arp_announce"))?;
+    site.run("lb1", "baton cutover --rollback --yes; journalctl -u baton | grep 'cannot restore a sysctl'")?;
+    ensure!(site.run("lb1", &format!("cat {DIR}/arp_announce {DIR}/arp_ignore"))? == "2\n0\n");
+    await_keepalived(&site)?;
+    site.check_notifications()?;
+    client.finish()
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! A trial, a cutover and a rollback with Pacemaker.
 
 use anyhow::Result;
+use baton_lab::wait;
 
 use crate::{
     client::Client,
-    site::{MEMBERS, NODES, Site, VIP},
+    site::{MEMBERS, NODES, Site, TIMEOUT, VIP},
 };
 
 const COROSYNC: &str = "totem {\nversion: 2\ncluster_name: lab\ntoken: 5000\n}\nnodelist {\n\
@@ -22,18 +23,21 @@ const RESOURCES: &str = r#"<configuration><crm_config><cluster_property_set id="
 /// Kills the agent on lb2 after it has stopped Pacemaker, and before it can stop Corosync.
 fn cut_over_with_a_crash_of_the_standby(site: &Site) -> Result<()> {
     let drop_ins = "/run/systemd/system/pacemaker.service.d";
-    let crash = "[Service]\nExecStopPost=-/bin/systemctl kill -s KILL baton\n";
-    site.run("lb2", &format!("mkdir {drop_ins}; echo '{crash}' >{drop_ins}/crash.conf; systemctl daemon-reload"))?;
-    let cutover = site.run("lb1", "baton cutover --yes");
-    site.run("lb2", &format!("rm -r {drop_ins}; systemctl daemon-reload"))?;
-    match cutover {
-        // On a busy machine, the agent returns so late that the others rightly undo the cutover.
-        Err(error) if format!("{error:#}").contains("was undone, because lb2 stopped responding") => {
-            site.await_status("Cutover: ready")?;
-            site.run("lb1", "baton cutover --yes").map(drop)
+    let crash = "[Service]\nExecStopPost=-/bin/systemctl kill -s KILL baton\n\
+        ExecStopPost=-/bin/sh -c 'systemctl is-active corosync >/run/corosync.state'\n";
+    site.members["lb2"].write(&format!("{drop_ins}/crash.conf"), 0o644, crash)?;
+    site.run("lb2", "systemctl daemon-reload")?;
+    wait::until(TIMEOUT * 3, "a cutover that outlasts the crash", || {
+        site.run("lb2", "rm -f /run/corosync.state")?;
+        match site.run("lb1", "baton cutover --yes") {
+            // On a busy machine, the agent returns so late that the others rightly undo the cutover.
+            Err(error) if format!("{error:#}").contains("was undone, because lb2 stopped responding") => {
+                site.await_status("Cutover: ready").map(|()| false)
+            }
+            result => result.map(|_| true),
         }
-        result => result.map(drop),
-    }
+    })?;
+    site.run("lb2", &format!("grep -x active /run/corosync.state; rm -r {drop_ins}; systemctl daemon-reload")).map(drop)
 }
 
 // Support: procedures, real: Migration from Pacemaker
