@@ -136,6 +136,32 @@ fn arbiter_probes_the_vips_when_no_other_node_is_left() -> Result<()> {
     })
 }
 
+/// A VIP that has never replied to an echo request is not expected to.
+#[test]
+fn a_prober_that_gets_the_vips_does_not_count_its_own_echo_reply() -> Result<()> {
+    const FIREWALL: &str = "table ip test { chain input { type filter hook input priority 0; \
+        iifname front0 icmp type echo-request drop; }; }";
+    let _lock = Exclusive::take()?;
+    let builder = Scene::builder(Spec::standard("own-echo"))?;
+    builder.lab.nodes.iter().try_for_each(|node| node.ns.run_with_input("nft", &["-f", "-"], FIREWALL))?;
+    let mut scene = builder.start(Box::new(default_agents().with_vips(vec![VIP4.into()])))?;
+    let mut owner = scene.wait_until_steady(TIMEOUT)?;
+    // The probes repeat every 2 s and wait for 0.9 s, so some of these moves overtake one.
+    for pause in (2_000..4_000).step_by(400) {
+        thread::sleep(Duration::from_millis(pause));
+        owner = 1 - owner;
+        let lab = &scene.lab;
+        Baton::move_group(lab, &lab.nodes[owner], GROUP, &lab.nodes[owner].name, &[])?;
+    }
+    for _ in 0..24 {
+        thread::sleep(Duration::from_millis(250));
+        let group = group_status(&scene, owner)?;
+        ensure!(group["seen"]["wrong"].as_array().is_none_or(Vec::is_empty), "{group}");
+    }
+    ensure!(group_status(&scene, owner)?["seen"]["by"].is_string(), "nobody has probed the VIP");
+    Ok(())
+}
+
 #[test]
 fn address_conflict_is_reported_and_defended() -> Result<()> {
     let _lock = Exclusive::take()?;

@@ -1,11 +1,10 @@
-//! The quick start's cluster with an IPv6 VIP, a route and a rule, and the steps that all tests share.
+//! A cluster with an arbiter, an IPv6 VIP, a route and a rule, and the steps that all tests share.
 
 use anyhow::{Context as _, Result, ensure};
-use baton_lab::{
-    booted_site::{BootedSite, NODES, PATIENT, VIP, client::Client},
-    manual_page::{Page, QUICK_START, machines_and_script},
-};
+use baton_lab::booted_site::{BootedSite, NODES, PATIENT, VIP, client::Client};
 
+const INIT: &str = "baton cluster init --node lb1=10.0.0.1,192.0.2.11 --node lb2=10.0.0.2,192.0.2.12 \
+    --arbiter arb=10.0.0.3,192.0.2.13 --vip web=192.0.2.10/24 --accept-changes --admin-key";
 const VIP6: &str = "2001:db8::10";
 const ADDITIONS: &str = r#"
 [[group.vip]]
@@ -26,8 +25,7 @@ pub struct Cluster {
 impl Cluster {
     /// Creates the cluster, with lb1 as the owner.
     pub fn create(site: BootedSite) -> Result<Self> {
-        let init = Page::commands(QUICK_START).take("cluster init")?;
-        site.create(machines_and_script(&init)?.1)?;
+        site.create(INIT)?;
         for member in site.members.keys() {
             site.run(member, &format!("cd /etc/baton; {PATIENT} baton.toml; echo '{ADDITIONS}' >>baton.toml"))?;
             site.run(member, "systemctl start baton")?;

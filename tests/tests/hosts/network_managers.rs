@@ -1,10 +1,13 @@
 //! Each network manager configures both interfaces of the nodes, and the owner runs the actions
 //! from the manual's table.
 
-use anyhow::{Result, ensure};
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     booted_site::{BootedSite, NODES},
     manual_page::blocks,
+    process::Proc,
 };
 
 use self::Object::{Route, Rule, Vip};
@@ -145,7 +148,6 @@ fn vips_survive_network_manager() -> Result<()> {
 
 // Support: hosts, real: systemd-networkd
 // Tested: Restart, `reconfigure` and `reload` on the owner, the manual's settings, switchover and failover.
-// Not tested: DHCP.
 #[test]
 fn vips_survive_networkd() -> Result<()> {
     let cluster = managed_cluster(BootedSite::with_arbiter("networkd")?, NETWORKD)?;
@@ -165,6 +167,26 @@ fn vips_survive_networkd() -> Result<()> {
     let removed = removed_during(&cluster, "networkctl reload")?;
     ensure!(!removed.contains(&Vip) && !removed.contains(&Rule), "networkd has removed {removed:?}");
     cluster.site.expect("lb1", "ip route show table 8", 0, "198.18.0.0/24")?;
+    cluster.switch_and_fail_over()
+}
+
+// Support: hosts, real: DHCP with systemd-networkd and dnsmasq
+// Tested: A renewal on the owner, switchover and failover, with reserved addresses.
+#[test]
+fn vips_survive_the_renewal_of_a_leased_address() -> Result<()> {
+    let site = BootedSite::with_arbiter("dhcp")?;
+    let mut dnsmasq = Command::new("dnsmasq");
+    dnsmasq.args(["--no-daemon", "--conf-file=/dev/null", "--port=0", "--leasefile-ro", "--interface=front0"]);
+    dnsmasq.args(["--dhcp-range=192.0.2.0,static", "--dhcp-host=lb1,192.0.2.11", "--dhcp-host=lb2,192.0.2.12"]);
+    let server = Proc::spawn(site.scene.lab.dir(), &site.scene.client()?, "dnsmasq", dnsmasq)?;
+    let setup = NETWORKD
+        .replace("Address=192.0.2.1$N/24", "DHCP=ipv4")
+        .replace("Gateway=192.0.2.31", "[DHCPv4]\nClientIdentifier=mac\nUseHostname=no");
+    let cluster = managed_cluster(site, &setup).with_context(|| server.output())?;
+    let leases = || server.output().matches("DHCPACK(front0) 192.0.2.11").count();
+    let before = leases();
+    cluster.tolerate("networkctl renew front0")?;
+    ensure!(leases() > before, "the lease was not renewed:\n{}", server.output());
     cluster.switch_and_fail_over()
 }
 

@@ -3,18 +3,19 @@
 
 use std::{
     io::{ErrorKind, Read as _},
-    net::TcpStream,
+    net::{SocketAddr, TcpStream},
 };
 
 use anyhow::{Context, Result, ensure};
 use baton_lab::{
+    baton::Baton,
     load::{at_vips, server, session::HttpSession},
     lock::Exclusive,
     wait,
 };
 use rustix::process::Signal;
 
-use super::{TIMEOUT, divert_to, draining_on, move_to, wait_until_drained, without_haproxy};
+use super::{TIMEOUT, admin_host, divert_to, draining_on, move_to, wait_until_drained, without_haproxy};
 
 #[test]
 fn a_stopping_agent_drains_and_then_resets() -> Result<()> {
@@ -39,6 +40,22 @@ fn a_stopping_agent_drains_and_then_resets() -> Result<()> {
         let read = stream.read(&mut [0]).map_err(|error| error.kind());
         ensure!(read == Err(ErrorKind::ConnectionReset), "{read:?}");
     }
+    Ok(())
+}
+
+#[test]
+fn a_stopping_agent_moves_a_group_whose_last_client_has_just_left() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut scene = without_haproxy("stop-recent", 60)?;
+    let owner = scene.wait_until_steady(TIMEOUT)?;
+    let (client, target) = (scene.client()?, at_vips(server::PORT)[0]);
+    // A refused connection leaves no socket behind.
+    let closed_port = SocketAddr::new(target.ip(), 9);
+    ensure!(client.run(move || TcpStream::connect(closed_port))?.is_err());
+    ensure!(scene.system.process(owner).context("the agent is not running")?.terminate(TIMEOUT)?.success());
+    ensure!(HttpSession::open(&client, target)?.request()?.by == 1 - owner);
+    let events = Baton::command(&scene.lab, admin_host(&scene)?, &["events"])?;
+    ensure!(events.contains("the stopping agent on"), "the group has left without a switchover:\n{events}");
     Ok(())
 }
 
