@@ -14,7 +14,7 @@ use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
 
 use crate::{
-    debian,
+    debian, licenses,
     package::{Arch, VERSION},
     run::{output, root, run, target_dir},
     setup,
@@ -113,8 +113,11 @@ fn fill(work: &Path, binary: &Path, arch: Arch) -> Result<()> {
     }
     copy(&debian.join("usr/bin/busybox"), "bin/busybox")?;
     // Only a program for this machine can list its commands.
-    debian::unpack(&work.join("native"), SUITE, Arch::default(), &["busybox-static"])?;
-    let applets = output(Command::new(work.join("native/root/usr/bin/busybox")).arg("--list"))?;
+    let native = work.join(if arch == Arch::default() { "debian" } else { "native" });
+    if !native.exists() {
+        debian::unpack(&native, SUITE, Arch::default(), &["busybox-static"])?;
+    }
+    let applets = output(Command::new(native.join("root/usr/bin/busybox")).arg("--list"))?;
     for applet in applets.lines().filter(|applet| *applet != "busybox") {
         symlink("busybox", image.join("bin").join(applet))?;
     }
@@ -122,6 +125,7 @@ fn fill(work: &Path, binary: &Path, arch: Arch) -> Result<()> {
     for license in ["LICENSE-APACHE", "LICENSE-MIT"] {
         copy(&root().join(license), &format!("usr/share/doc/baton/{license}"))?;
     }
+    fs::write(image.join("usr/share/doc/baton").join(licenses::FILE), licenses::text(arch)?)?;
     copy_from_debian("usr/share/common-licenses", &|_| true)?;
     let mut credits =
         "This image has unchanged files of these Debian packages. Their complete source is at:\n\n".to_owned();

@@ -13,7 +13,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::ValueEnum;
 
 use crate::{
-    image,
+    image, licenses,
     run::{cargo, cargo_tool, first_line, run, target_dir},
     setup,
 };
@@ -53,7 +53,7 @@ pub enum Arch {
 }
 
 impl Arch {
-    const fn target(self) -> &'static str {
+    pub const fn target(self) -> &'static str {
         match self {
             Self::X86 => "x86_64-unknown-linux-gnu",
             Self::Arm => "aarch64-unknown-linux-gnu",
@@ -110,6 +110,7 @@ pub fn execute(arguments: &Arguments) -> Result<Vec<PathBuf>> {
         native
     };
     run(baton.arg("package-files").arg(built.join("reference")))?;
+    fs::write(built.join("reference").join(licenses::FILE), licenses::text(arch)?)?;
 
     fs::create_dir_all(package_dir()).with_context(|| format!("cannot create {}", package_dir().display()))?;
     let first = [deb(arch, "1")?, rpm(arch, "1")?];
