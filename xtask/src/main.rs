@@ -18,9 +18,11 @@ mod features;
 mod fuzz;
 mod haproxy;
 mod image;
+mod licenses;
 mod lint;
 mod nftables;
 mod package;
+mod qualify;
 mod release;
 mod run;
 mod setup;
@@ -84,6 +86,8 @@ enum Task {
     Image(image::Arguments),
     /// Check the dependencies for advisories and forbidden licenses.
     Audit,
+    /// Run every shard, check and benchmark that a release needs, except those that have passed.
+    Qualify(qualify::Arguments),
     /// Build the packages of a clean, tagged commit, with checksums.
     Release(package::Arguments),
 }
@@ -122,6 +126,7 @@ fn run(task: Task) -> anyhow::Result<()> {
         Task::Package(arguments) => package::execute(&arguments).map(drop),
         Task::Image(arguments) => image::build(&arguments.binary, arguments.arch).map(drop),
         Task::Audit => release::audit(),
+        Task::Qualify(arguments) => qualify::execute(&arguments),
         Task::Release(arguments) => release::execute(&arguments),
     }
 }

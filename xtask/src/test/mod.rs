@@ -16,7 +16,8 @@ use std::{
 use anyhow::{Result, anyhow, ensure};
 use clap::ValueEnum as _;
 
-use self::{nextest::TestId, results::Results, shards::Shard};
+pub use self::shards::Shard;
+use self::{nextest::TestId, results::Results};
 use crate::{
     lint,
     run::{cargo, first_line, root, run},

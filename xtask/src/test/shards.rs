@@ -129,7 +129,7 @@ impl Shard {
     }
 
     /// The prefixes of the paths whose changes this shard can detect.
-    const fn paths(self) -> &'static [&'static str] {
+    pub const fn paths(self) -> &'static [&'static str] {
         match self {
             Self::Default => &[""],
             Self::Cluster | Self::Services | Self::Sites | Self::GuestSites | Self::Chaos | Self::Guests => {
