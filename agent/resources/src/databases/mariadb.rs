@@ -168,7 +168,11 @@ impl MariaDb {
         self.sql("SET GLOBAL rpl_semi_sync_master_enabled = OFF, GLOBAL rpl_semi_sync_slave_kill_conn_timeout = 1")
             .await?;
         self.sql("STOP SLAVE; SET GLOBAL gtid_slave_pos = @@gtid_current_pos").await?;
-        self.sql(&format!("{change}; START SLAVE")).await.map(drop)
+        if self.sql(&change).await.is_err() {
+            // A power cut can leave the unsynced files of the relay log in a state that only a reset repairs.
+            self.sql(&format!("RESET SLAVE ALL; {change}")).await?;
+        }
+        self.sql("START SLAVE").await.map(drop)
     }
 }
 
