@@ -290,6 +290,9 @@ impl Cluster {
     }
 
     fn drill(&mut self) -> Result<()> {
+        // The moves of this run do not wait for their drain, and a drill is refused until that is over.
+        let drains = r#"baton status --json | grep -q '"draining_on": *"' || echo none"#;
+        self.balancers.machines.await_output(self.balancers.name(self.host), drains, "none")?;
         // A busy test machine can be slower than promised, which the clients of the run judge by themselves.
         if self.command("baton drill web --yes", Outcome::Either)? {
             return warnings::ensure_none_left(self);

@@ -35,13 +35,16 @@ use self::{
     commands::Cluster,
     control::Control,
     growth::Growth,
-    schedule::{Operation, Step, World, schedule},
+    schedule::{OVERLOAD_TIME, Operation, Step, World, schedule},
     site::{Site, Trait},
     verdict::{Observation, Promise},
     warnings::Expected,
     watch::Watch,
 };
 use crate::{booted_site::NODES, chaos::pair::YIELDING_TIME, ensure_safe, overlap};
+
+/// The 60 s in which a group moves only once for overload, and the time that the check needs to recover.
+const OVERLOAD_DAMPING: Duration = Duration::from_secs(70);
 
 /// A rule that Baton can break. Any other error is one of the lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +142,8 @@ struct Life {
     growth: Growth,
     /// Whether both nodes of a pair may have run alone, which the status keeps reporting for a while.
     has_run_apart: bool,
+    /// Until when an earlier overload keeps the group from moving for another one.
+    damped_until: Nanos,
     /// The number of the current step.
     number: usize,
 }
@@ -150,8 +155,8 @@ impl Life {
         control.wait()?;
         cluster.balancers.await_clients()?;
         let watch = Watch::start(&cluster.balancers)?;
-        let (world, period, growth) = Default::default();
-        let mut life = Self { watch, cluster, control, world, period, growth, has_run_apart: false, number: 0 };
+        let (world, period, growth, has_run_apart, damped_until) = Default::default();
+        let mut life = Self { watch, cluster, control, world, period, growth, has_run_apart, damped_until, number: 0 };
         warnings::await_truth(&mut life.cluster)?;
         Observation::take(&mut life.cluster.balancers, 0, &[]);
         life.begin_period()?;
@@ -216,6 +221,12 @@ impl Life {
             self.has_run_apart |= episode.0.len() > 1 || episode.has_named_risk(balancers.site.network);
             self.period.may_have_two_owners |=
                 !balancers.site.has(Trait::Arbiter) && episode.has_named_risk(balancers.site.network);
+        }
+        if *operation == Operation::Overload {
+            if clock::now() < self.damped_until + nanos(OVERLOAD_TIME) {
+                self.period.promise.allowance += OVERLOAD_TIME;
+            }
+            self.damped_until = clock::now() + nanos(OVERLOAD_DAMPING);
         }
         if self.period.promise.has_disruption {
             self.watch.note_disruption();
