@@ -1,4 +1,4 @@
-//! The demo: two nodes and an arbiter run HAProxy with two backends behind a VIP. The owner fails
+//! The demo: the pair that the README installs runs HAProxy with two backends behind a VIP. The owner fails
 //! in several ways while a client sends 1,000 probes per second. A paused owner and a failover with
 //! waiting TCP clients follow, and then switchovers under load, which must not lose any request.
 
@@ -110,11 +110,11 @@ fn main() -> Result<()> {
 fn run(profile: Profile, progress: &Progress) -> Result<Vec<Step>> {
     let _lock = Exclusive::take()?;
     progress.print("Creating a test cluster in network namespaces:");
-    progress.print("  load balancers lb1 and lb2, and an arbiter that only votes, connected by two heartbeat links");
+    progress
+        .print("  load balancers lb1 and lb2, connected by two heartbeat links, with the gateway as their tie-breaker");
     progress.print("  web servers web1 and web2, and a client");
-    let baton = Baton::new(profile);
-    let spec = Spec { backends: 2, ..Spec::standard("demo") };
-    let mut scene = Scene::new(spec, Box::new(baton))?;
+    let spec = Spec { backends: 2, arbiter: false, ..Spec::standard("demo") };
+    let mut scene = Scene::builder(spec)?.with_gateway()?.start(Box::new(Baton::new(profile).network_pair()))?;
     let back_ends = scene.lab.backends.iter().map(|m| Backend::start(&m.ns, &m.name)).collect::<Result<Vec<_>>>()?;
     let proxies = Proxies::start(&scene.lab)?;
     let http_client = HttpClient::start(&scene.lab.client()?.ns, VIP4.into())?;
@@ -154,9 +154,10 @@ fn paused_owner(profile: Profile, progress: &Progress) -> Result<Harm> {
 }
 
 fn with_haproxy(name: &str, profile: Profile) -> Result<Scene> {
-    Scene::builder(Spec::standard(name))?
+    Scene::builder(Spec { arbiter: false, ..Spec::standard(name) })?
+        .with_gateway()?
         .with_load(Proxied::BySystem)
-        .start(Box::new(Baton::new(profile).with_haproxy("")))
+        .start(Box::new(Baton::new(profile).network_pair().with_haproxy("")))
 }
 
 /// Cuts the owner off while clients wait without a timeout, and returns the time in nanoseconds until
@@ -191,11 +192,10 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
     let from = clock::now();
     let load = Load::start(&scene.client()?, spec.clone())?;
     load.ready(&spec, TIMEOUT)?;
-    let arbiter = scene.lab.arbiter.as_ref().context("the demo cluster has no arbiter")?;
     for _ in 0..MOVES {
         let to = 1 - owner;
         let name = &scene.lab.nodes[to].name;
-        let output = Baton::command(&scene.lab, arbiter, &["move", GROUP, name])?;
+        let output = Baton::move_group(&scene.lab, &scene.lab.nodes[owner], GROUP, name, &[])?;
         progress.print(&format!("$ baton move {GROUP} {name}\n  {}", output.trim_end().replace('\n', "\n  ")));
         owner = to;
     }
