@@ -14,7 +14,7 @@ mod state;
 use std::{
     io,
     net::SocketAddr,
-    os::fd::{BorrowedFd, OwnedFd},
+    os::fd::BorrowedFd,
     sync::{
         Arc,
         atomic::Ordering::{Acquire, Relaxed, Release},
@@ -22,7 +22,6 @@ use std::{
     thread::JoinHandle,
 };
 
-use rustix::event::{EventfdFlags, eventfd};
 use thiserror::Error;
 
 pub use self::state::HeartbeatState;
@@ -31,7 +30,7 @@ use self::{
     contents::{fingerprint, pair_flags},
 };
 use baton_ebpf::wire;
-use baton_host::{clock, realtime, workers};
+use baton_host::{clock, realtime, wakeup::Wakeup, workers};
 use baton_kernel::{HeartbeatFields, Tables};
 use baton_protocol::{
     adaptation::{Contact, Meter},
@@ -93,7 +92,7 @@ pub enum HeartbeatError {
 #[derive(Debug)]
 pub struct HeartbeatSender {
     shared: Arc<HeartbeatState>,
-    wake: Arc<OwnedFd>,
+    wake: Arc<Wakeup>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -104,7 +103,7 @@ impl HeartbeatSender {
         tables: Arc<Tables>,
         shared: Arc<HeartbeatState>,
     ) -> Result<Self, HeartbeatError> {
-        let wake = Arc::new(eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC).map_err(start_error)?);
+        let wake = Arc::new(Wakeup::new().map_err(HeartbeatError::Start)?);
 
         let (now, raw) = (clock::now(), clock::raw());
         shared.digest.store(config.digest, Relaxed);
@@ -150,10 +149,6 @@ impl Drop for HeartbeatSender {
     }
 }
 
-fn start_error(error: rustix::io::Errno) -> HeartbeatError {
-    HeartbeatError::Start(error.into())
-}
-
 /// The arrival time of a peer's last heartbeat on a link, and this machine's total stall time at
 /// that instant.
 #[derive(Clone, Copy, Default)]
@@ -166,7 +161,7 @@ struct HeartbeatLoop {
     config: HeartbeatConfig,
     tables: Arc<Tables>,
     shared: Arc<HeartbeatState>,
-    wake: Arc<OwnedFd>,
+    wake: Arc<Wakeup>,
     /// One entry per socket.
     arrivals: Vec<Arrival>,
     fingerprints: [u64; VoterId::MAX as usize + 1],
@@ -180,7 +175,7 @@ struct HeartbeatLoop {
 }
 
 impl HeartbeatLoop {
-    fn new(config: HeartbeatConfig, tables: Arc<Tables>, shared: Arc<HeartbeatState>, wake: Arc<OwnedFd>) -> Self {
+    fn new(config: HeartbeatConfig, tables: Arc<Tables>, shared: Arc<HeartbeatState>, wake: Arc<Wakeup>) -> Self {
         let arrivals = vec![Arrival::default(); config.sockets.len()];
         let meter = config.adaptive.map(|timing| Meter::new(timing, clock::now()));
         let peers = config.sockets.chunk_by(|a, b| a.peer == b.peer);
@@ -287,8 +282,7 @@ impl HeartbeatLoop {
     }
 
     fn wake_core(&self) {
-        // The write fails only if the counter is full, and then a wake-up is already pending.
-        rustix::io::write(&*self.wake, &1u64.to_ne_bytes()).ok();
+        self.wake.send();
     }
 
     /// Renews the lease of a node that runs alone in a two-node cluster. After a suspend this is

@@ -2,16 +2,13 @@
 
 use std::{
     io,
-    os::fd::{AsFd, OwnedFd},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::Arc,
     thread::{self, JoinHandle},
 };
 
 use baton_ebpf::wire::{BYTES, LINKS_MAX};
-use rustix::event::{EventfdFlags, PollFd, PollFlags, eventfd, poll};
+use baton_host::wakeup::Wakeup;
+use rustix::event::{PollFd, PollFlags, poll};
 
 use crate::heartbeat::PeerSocket;
 use baton_kernel::Tables;
@@ -22,8 +19,7 @@ const BURST_MAX: usize = 32;
 /// A handle to the responder thread. Dropping it stops the thread.
 #[derive(Debug)]
 pub struct Responder {
-    stop: Arc<AtomicBool>,
-    wake: OwnedFd,
+    stop: Arc<Wakeup>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -47,19 +43,18 @@ impl Responder {
             socket.set_nonblocking(true)?;
             owned.push(PeerSocket { peer: *peer, link: *link, address: *address, socket });
         }
-        let stop = Arc::new(AtomicBool::new(false));
-        let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
-        let (thread_stop, thread_wake) = (Arc::clone(&stop), wake.try_clone()?);
+        let stop = Arc::new(Wakeup::new()?);
+        let stopped = Arc::clone(&stop);
         let (ready, started) = std::sync::mpsc::sync_channel(1);
         let thread = thread::Builder::new().name("responder".into()).spawn(move || {
             if let Some(priority) = priority {
                 baton_host::realtime::prioritize(priority);
             }
             if ready.send(()).is_ok() {
-                serve(&tables, &owned, &thread_stop, &thread_wake);
+                serve(&tables, &owned, &stopped);
             }
         })?;
-        let responder = Self { stop, wake, thread: Some(thread) };
+        let responder = Self { stop, thread: Some(thread) };
         started.recv().map_err(io::Error::other)?;
         Ok(responder)
     }
@@ -67,10 +62,7 @@ impl Responder {
 
 impl Drop for Responder {
     fn drop(&mut self) {
-        self.stop.store(true, Ordering::Release);
-        if let Err(error) = rustix::io::write(&self.wake, &1u64.to_ne_bytes()) {
-            tracing::warn!(%error, "cannot wake the heartbeat responder thread");
-        }
+        self.stop.send();
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
@@ -79,10 +71,10 @@ impl Drop for Responder {
     }
 }
 
-fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &OwnedFd) {
-    while !stop.load(Ordering::Acquire) {
+fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &Wakeup) {
+    loop {
         let mut poll_fds: Vec<_> = sockets.iter().map(|own| PollFd::new(&own.socket, PollFlags::IN)).collect();
-        poll_fds.push(PollFd::from_borrowed_fd(wake.as_fd(), PollFlags::IN));
+        poll_fds.push(PollFd::new(stop, PollFlags::IN));
         match poll(&mut poll_fds, None) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => {
@@ -90,7 +82,9 @@ fn serve(tables: &Tables, sockets: &[PeerSocket], stop: &AtomicBool, wake: &Owne
                 return;
             }
         }
-        // The last descriptor is the wake-up event, which has no socket.
+        if poll_fds.pop().is_some_and(|stop| !stop.revents().is_empty()) {
+            return;
+        }
         for (receiver, _) in sockets.iter().zip(&poll_fds).filter(|(_, polled)| !polled.revents().is_empty()) {
             answer(tables, receiver, sockets);
         }

@@ -23,6 +23,7 @@ pub mod transient;
 pub mod trusted;
 pub mod url;
 pub mod version;
+pub mod wakeup;
 pub mod workers;
 pub mod wrap;
 

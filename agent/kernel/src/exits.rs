@@ -13,7 +13,7 @@
 use std::{
     collections::BTreeMap,
     io,
-    os::fd::{AsFd, BorrowedFd, OwnedFd},
+    os::fd::{AsFd, BorrowedFd},
     sync::{Arc, Mutex},
     thread::JoinHandle,
 };
@@ -23,17 +23,17 @@ use aya::{
     maps::{HashMap, Map, MapData, RingBuf},
     programs::{RawTracePoint, raw_trace_point::RawTracePointLink},
 };
-use rustix::event::{EventfdFlags, eventfd};
 use tracing::error;
 
 use crate::{
     bpf::object::{EXITS, PROCESS_EXIT, WATCHED, program_error},
     error::{KernelError, map_error},
 };
-use baton_host::realtime;
 use baton_host::{
     lock,
     process::{Process, wait},
+    realtime,
+    wakeup::Wakeup,
 };
 
 const TRACEPOINT: &str = "sched_process_exit";
@@ -42,7 +42,7 @@ const TRACEPOINT: &str = "sched_process_exit";
 #[derive(Debug)]
 pub struct ExitMonitor {
     watched: Arc<Mutex<WatchedProcesses>>,
-    shutdown: OwnedFd,
+    shutdown: Arc<Wakeup>,
     thread: Option<JoinHandle<()>>,
     /// Keeps the program attached.
     _link: RawTracePointLink,
@@ -53,13 +53,13 @@ pub struct ExitMonitor {
 pub struct ExitWatch {
     watched: Arc<Mutex<WatchedProcesses>>,
     pid: u32,
-    wake: Arc<OwnedFd>,
+    wake: Arc<Wakeup>,
 }
 
 #[derive(Debug)]
 struct WatchedProcesses {
     map: HashMap<MapData, u32, u8>,
-    wakers: BTreeMap<u32, Vec<Arc<OwnedFd>>>,
+    wakers: BTreeMap<u32, Vec<Arc<Wakeup>>>,
 }
 
 impl ExitMonitor {
@@ -82,12 +82,8 @@ impl ExitMonitor {
         let link = program.attach(TRACEPOINT).map_err(program_error(PROCESS_EXIT))?;
         let link = program.take_link(link).map_err(program_error(PROCESS_EXIT))?;
         let watched = Arc::new(Mutex::new(WatchedProcesses { map, wakers: BTreeMap::new() }));
-        let shutdown = new_eventfd().map_err(KernelError::Exits)?;
-        let reader = RingReader {
-            ring,
-            watched: Arc::clone(&watched),
-            shutdown: shutdown.try_clone().map_err(KernelError::Exits)?,
-        };
+        let shutdown = Arc::new(Wakeup::new().map_err(KernelError::Exits)?);
+        let reader = RingReader { ring, watched: Arc::clone(&watched), shutdown: Arc::clone(&shutdown) };
         let thread = std::thread::Builder::new().name("exits".into()).spawn(move || {
             if realtime {
                 realtime::prioritize(realtime::WORKER_PRIORITY);
@@ -100,12 +96,12 @@ impl ExitMonitor {
     /// Watches a process until the watch is dropped. The watch starts out readable, because the
     /// process may already be exiting.
     pub fn watch(&self, process: &Process) -> io::Result<ExitWatch> {
-        let (pid, wake) = (process.pid(), Arc::new(new_eventfd()?));
+        let (pid, wake) = (process.pid(), Arc::new(Wakeup::new()?));
         let mut watched = lock(&self.watched);
         watched.map.insert(pid, 0, 0).map_err(io::Error::other)?;
         watched.wakers.entry(pid).or_default().push(Arc::clone(&wake));
         drop(watched);
-        ring(&wake);
+        wake.send();
         Ok(ExitWatch { watched: Arc::clone(&self.watched), pid, wake })
     }
 
@@ -120,7 +116,7 @@ impl ExitMonitor {
 
 impl Drop for ExitMonitor {
     fn drop(&mut self) {
-        ring(&self.shutdown);
+        self.shutdown.send();
         if let Some(thread) = self.thread.take() {
             // An error means that the thread panicked, which has already been printed.
             drop(thread.join());
@@ -131,7 +127,7 @@ impl Drop for ExitMonitor {
 impl ExitWatch {
     /// Consumes pending wake-ups, if any.
     pub fn clear(&self) {
-        rustix::io::read(&*self.wake, &mut [0; 8]).ok();
+        self.wake.take();
     }
 }
 
@@ -158,7 +154,7 @@ impl Drop for ExitWatch {
 struct RingReader {
     ring: RingBuf<MapData>,
     watched: Arc<Mutex<WatchedProcesses>>,
-    shutdown: OwnedFd,
+    shutdown: Arc<Wakeup>,
 }
 
 impl RingReader {
@@ -166,7 +162,7 @@ impl RingReader {
         loop {
             while let Some(record) = self.ring.next() {
                 let Ok(pid) = <[u8; 4]>::try_from(&*record).map(u32::from_ne_bytes) else { continue };
-                lock(&self.watched).wakers.get(&pid).into_iter().flatten().for_each(|wake| ring(wake));
+                lock(&self.watched).wakers.get(&pid).into_iter().flatten().for_each(|wake| wake.send());
             }
             match wait(&[self.shutdown.as_fd(), self.ring.as_fd()], None) {
                 Ok(ready) if ready[0] => return,
@@ -178,13 +174,4 @@ impl RingReader {
             }
         }
     }
-}
-
-fn new_eventfd() -> io::Result<OwnedFd> {
-    Ok(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?)
-}
-
-fn ring(new_eventfd: &OwnedFd) {
-    // The write fails only if 2^64 wake-ups are pending.
-    rustix::io::write(new_eventfd, &1_u64.to_ne_bytes()).ok();
 }

@@ -223,18 +223,6 @@ impl Entry {
     pub fn action(&self) -> &Self {
         if let Self::Command { entry, .. } = self { entry } else { self }
     }
-
-    /// Whether this entry equals `proposed`, or is that release with the next owner added by the
-    /// leader.
-    pub fn results_from(&self, proposed: &Self) -> bool {
-        match (self, proposed) {
-            (
-                Self::ReleaseTo { group, epoch, node, incarnation, reason, .. },
-                Self::Release { group: g, epoch: e, node: n, incarnation: i, reason: r, .. },
-            ) => (group, epoch, node, incarnation, reason) == (g, e, n, i, r),
-            (entry, proposed) => entry == proposed,
-        }
-    }
 }
 
 /// The statistics of a drain, as far as the old owner's kernel can provide them.

@@ -5,7 +5,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::{Mutex, MutexGuard},
+    sync::Mutex,
     time::{Duration, Instant},
 };
 
@@ -33,13 +33,9 @@ struct LinkFailure {
 pub(super) struct ConnectFailures(Mutex<BTreeMap<usize, LinkFailure>>);
 
 impl ConnectFailures {
-    fn links(&self) -> MutexGuard<'_, BTreeMap<usize, LinkFailure>> {
-        lock(&self.0)
-    }
-
     /// Records a failed attempt.
     pub fn record(&self, peer: VoterId, link: usize, remote: SocketAddr, cause: String) {
-        let mut links = self.links();
+        let mut links = lock(&self.0);
         let now = Instant::now();
         let known = links.entry(link).or_insert_with(|| LinkFailure {
             cause: cause.clone(),
@@ -59,14 +55,14 @@ impl ConnectFailures {
 
     /// Records that the link is connected.
     pub fn clear(&self, peer: VoterId, link: usize) {
-        if let Some(known) = self.links().remove(&link).filter(|known| !known.logged.is_empty()) {
+        if let Some(known) = lock(&self.0).remove(&link).filter(|known| !known.logged.is_empty()) {
             tracing::info!(member = %peer.name(), backplane_link = link + 1, failed_attempts = known.failures, "reconnected to member");
         }
     }
 
     /// Returns the cause of the first link whose failure has lasted for [`REPORT_AFTER`].
     pub fn persistent_cause(&self) -> Option<String> {
-        self.links().values().find(|known| known.since.elapsed() >= REPORT_AFTER).map(|known| known.cause.clone())
+        lock(&self.0).values().find(|known| known.since.elapsed() >= REPORT_AFTER).map(|known| known.cause.clone())
     }
 }
 
@@ -128,14 +124,14 @@ mod tests {
         let (failures, remote) = (ConnectFailures::default(), "192.0.2.1:7420".parse().unwrap());
         let fail = |cause: &str| failures.record(VoterId(2), 0, remote, cause.to_owned());
         fail("timed out");
-        failures.links().get_mut(&0).unwrap().since -= REPORT_AFTER;
+        lock(&failures.0).get_mut(&0).unwrap().since -= REPORT_AFTER;
         for cause in ["timed out", "no route", "timed out"] {
             fail(cause);
         }
-        assert_eq!(failures.links()[&0].logged, BTreeSet::from(["timed out".to_owned()]));
-        assert_eq!(failures.links()[&0].failures, 4);
+        assert_eq!(lock(&failures.0)[&0].logged, BTreeSet::from(["timed out".to_owned()]));
+        assert_eq!(lock(&failures.0)[&0].failures, 4);
         failures.clear(VoterId(2), 0);
-        assert!(failures.links().is_empty());
+        assert!(lock(&failures.0).is_empty());
     }
 
     #[test]
@@ -143,7 +139,7 @@ mod tests {
         let (failures, remote) = (ConnectFailures::default(), "192.0.2.1:7420".parse().unwrap());
         failures.record(VoterId(2), 0, remote, "no answer".to_owned());
         assert_eq!(failures.persistent_cause(), None);
-        if let Some(known) = failures.links().get_mut(&0) {
+        if let Some(known) = lock(&failures.0).get_mut(&0) {
             known.since -= REPORT_AFTER;
         }
         failures.record(VoterId(2), 0, remote, "no answer".to_owned());

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
 };
@@ -91,14 +91,10 @@ impl Peer {
         }
     }
 
-    fn state(&self) -> MutexGuard<'_, PeerState> {
-        lock(&self.state)
-    }
-
     /// Records an incarnation that was learned from others. Connections of older incarnations are
     /// closed, and rejected from now on.
     pub fn record_incarnation(&self, incarnation: Incarnation) {
-        self.advance_incarnation(&mut self.state(), incarnation);
+        self.advance_incarnation(&mut lock(&self.state), incarnation);
     }
 
     /// Discards all state that belongs to older incarnations.
@@ -130,7 +126,7 @@ impl Peer {
         link: &Arc<Link>,
         counters: &Counters,
     ) -> Result<(), Incarnation> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if incarnation < state.incarnation || index >= state.links.len() {
             return Err(state.incarnation);
         }
@@ -152,7 +148,7 @@ impl Peer {
 
     /// Unregisters a connection, unless it has already been replaced.
     pub fn remove_connection(&self, index: usize, link: &Arc<Link>) {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if let Some(slot) = state.links.get_mut(index)
             && slot.as_ref().is_some_and(|now| Arc::ptr_eq(now, link))
         {
@@ -162,17 +158,17 @@ impl Peer {
 
     /// Returns whether each link is connected.
     pub fn connected(&self) -> Vec<bool> {
-        self.state().links.iter().map(Option::is_some).collect()
+        lock(&self.state).links.iter().map(Option::is_some).collect()
     }
 
     /// Returns the newest known incarnation, or 0 if none is known.
     pub fn incarnation(&self) -> Incarnation {
-        self.state().incarnation
+        lock(&self.state).incarnation
     }
 
     /// Closes every connection.
     pub fn close(&self) {
-        for link in self.state().links.iter_mut().filter_map(Option::take) {
+        for link in lock(&self.state).links.iter_mut().filter_map(Option::take) {
             link.close();
         }
     }
@@ -194,7 +190,7 @@ impl Peer {
 
     /// Closes the connection on one link, if there is one.
     pub fn disconnect(&self, index: usize) {
-        if let Some(link) = self.state().links.get(index).and_then(Option::as_ref) {
+        if let Some(link) = lock(&self.state).links.get(index).and_then(Option::as_ref) {
             link.close();
         }
     }
@@ -210,7 +206,7 @@ impl Peer {
         method: u8,
         body: Bytes,
     ) -> Result<(u64, oneshot::Receiver<Result<Bytes, RpcError>>), RpcError> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.pending.len() >= PENDING_MAX {
             return Err(RpcError::Busy(self.id));
         }
@@ -227,18 +223,18 @@ impl Peer {
 
     /// Removes a call whose caller no longer waits.
     pub fn cancel_call(&self, id: u64) {
-        self.state().pending.remove(&id);
+        lock(&self.state).pending.remove(&id);
     }
 
     /// Delivers a reply. Returns whether a caller was waiting for it.
     pub fn complete_call(&self, id: u64, result: Result<Bytes, RpcError>) -> bool {
-        let call = self.state().pending.remove(&id);
+        let call = lock(&self.state).pending.remove(&id);
         call.is_some_and(|call| answer(call.reply, result))
     }
 
     /// Sends a one-way message over at most `copies` connected links.
     pub fn send(&self, body: &[u8], copies: usize) -> Result<(), RpcError> {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         let message =
             message::encode(MessageKind::OneWay, 0, state.next_id, body).ok_or(RpcError::TooLarge(body.len()))?;
         state.next_id += 1;
@@ -256,7 +252,7 @@ impl Peer {
         else {
             return;
         };
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.incarnation == incarnation {
             Self::broadcast(&state, &message);
             state.replies.insert(id, message);
@@ -266,7 +262,7 @@ impl Peer {
     /// Records the arrival of a message and detects duplicates. Requests and one-way messages share
     /// one ID space.
     pub fn record_arrival(&self, incarnation: Incarnation, id: u64, again: bool) -> Arrival {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if state.incarnation != incarnation {
             return Arrival::Duplicate;
         }

@@ -25,7 +25,6 @@ fn the_leader_names_the_next_owner_in_a_release_and_assigns_nothing_after_it() {
     let mut bench = Bench::new(B);
     let entry = bench.core.add_successor(bench.now, release(1, A));
     assert_eq!(entry, named(1, A, B));
-    assert!(entry.results_from(&release(1, A)) && !entry.results_from(&release(2, A)));
     bench.apply(&entry);
     let group = bench.core.state().groups[&web()].clone();
     assert_eq!((group.owner, group.epoch, group.cause), (Some(B), 2, Cause::Resource));

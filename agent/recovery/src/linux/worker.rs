@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     io,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::AsFd,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -12,10 +12,9 @@ use std::{
 };
 
 use aya::maps::{MapData, RingBuf};
-use baton_host::{clock, descriptors, realtime, workers};
+use baton_host::{clock, descriptors, realtime, wakeup::Wakeup, workers};
 use baton_types::ids::{Epoch, GroupId, Incarnation, MILLISECOND, Nanos, VoterId};
 use bytes::Bytes;
-use rustix::event::{EventfdFlags, eventfd};
 use rustix::thread::{Pid, gettid};
 use tokio::sync::{mpsc, watch};
 use tracing::warn;
@@ -50,7 +49,7 @@ struct Handle {
     /// These are rare, and must not be lost.
     updates: mpsc::UnboundedSender<Update>,
     status: watch::Receiver<Status>,
-    wake: Arc<OwnedFd>,
+    wake: Arc<Wakeup>,
     spare: Arc<SpareSocket>,
     needs_relay: AtomicBool,
     /// The thread, if it may be given real-time priority.
@@ -75,7 +74,7 @@ impl Recovery {
         agent: impl Agent + Send + 'static,
         late_syns: Option<RingBuf<MapData>>,
     ) -> io::Result<Self> {
-        let wake = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let wake = Arc::new(Wakeup::new()?);
         let ((messages, inbox), (updates, update_inbox)) = (mpsc::channel(INBOX_MAX), mpsc::unbounded_channel());
         let (publisher, status) = watch::channel(Status::default());
         let capture = Capture::default();
@@ -105,7 +104,7 @@ impl Recovery {
     /// Delivers a message for which [`crate::is_replication_message`] is true.
     pub fn deliver(&self, from: VoterId, message: Bytes) {
         self.0.messages.try_send((from, message)).ok();
-        self.0.wake();
+        self.0.wake.send();
     }
 
     /// Sets the groups, at the start and after a change of the configuration.
@@ -145,7 +144,7 @@ impl Recovery {
 
     /// Reports that a row of the gate has changed.
     pub fn gate_changed(&self) {
-        self.0.wake();
+        self.0.wake.send();
     }
 
     pub fn status(&self) -> Status {
@@ -157,12 +156,7 @@ impl Handle {
     fn update(&self, update: Update) {
         // The thread exits only after the last update.
         self.updates.send(update).ok();
-        self.wake();
-    }
-
-    fn wake(&self) {
-        // The write fails only if 2^64 wake-ups are pending.
-        rustix::io::write(&self.wake, &1_u64.to_ne_bytes()).ok();
+        self.wake.send();
     }
 }
 
@@ -178,7 +172,7 @@ struct Worker {
     inbox: mpsc::Receiver<(VoterId, Bytes)>,
     updates: mpsc::UnboundedReceiver<Update>,
     status: watch::Sender<Status>,
-    wake: Arc<OwnedFd>,
+    wake: Arc<Wakeup>,
 }
 
 impl Worker {
@@ -186,7 +180,7 @@ impl Worker {
         let mut sockets = SweepSockets::default();
         let (mut status_at, mut warning_at, mut boosted_until) = (0, 0, None);
         loop {
-            rustix::io::read(&self.wake, &mut [0; 8]).ok();
+            self.wake.take();
             let now = clock::now();
             // After a pause, these SYNs are older than the capture that the next update may begin.
             self.courier.read(now, self.capture.is_active());

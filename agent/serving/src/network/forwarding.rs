@@ -11,12 +11,11 @@ use std::{
     collections::BTreeMap,
     io,
     net::{IpAddr, SocketAddr},
-    os::fd::{AsFd as _, OwnedFd},
+    os::fd::AsFd as _,
     sync::Arc,
 };
 
 use arc_swap::ArcSwap;
-use rustix::event::{EventfdFlags, eventfd};
 
 use self::{
     probe::ProbeSender,
@@ -31,7 +30,7 @@ use baton_ebpf::{
     steering::{mac_bytes, tunnel_mac},
     wire::LINKS_MAX,
 };
-use baton_host::{clock, descriptors, workers};
+use baton_host::{clock, descriptors, wakeup::Wakeup, workers};
 use baton_kernel::{PeerPath, Tables};
 
 /// A way to a peer, and the size of the largest packet that it has to carry.
@@ -74,12 +73,12 @@ pub fn tunnel_path(ifindex: u32, me: VoterId, peer: VoterId) -> PeerPath {
 pub struct Forwarder {
     plans: ArcSwap<BTreeMap<VoterId, Plan>>,
     pub findings: ArcSwap<Findings>,
-    wake: OwnedFd,
+    wake: Wakeup,
 }
 
 impl Forwarder {
     pub fn start(config: &Config, tables: Arc<Tables>, node: NodeHandle) -> io::Result<Arc<Self>> {
-        let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let wake = Wakeup::new()?;
         let shared = Arc::new(Self { plans: ArcSwap::default(), findings: ArcSwap::default(), wake });
         let mut worker = Worker {
             me: config.this.id,
@@ -100,8 +99,7 @@ impl Forwarder {
             let mut plans = BTreeMap::clone(&known);
             plans.insert(peer, plan);
             self.plans.store(Arc::new(plans));
-            // The write fails only if the counter is full, which also wakes the thread.
-            rustix::io::write(&self.wake, &1u64.to_ne_bytes()).ok();
+            self.wake.send();
         }
     }
 }
@@ -125,7 +123,7 @@ impl Worker {
             self.tunnel.connect(&plans);
             let due = plans.iter().filter_map(|(peer, plan)| self.test_peer(*peer, plan)).min();
             self.publish();
-            while due.is_none_or(|due| now() < due) && rustix::io::read(&self.shared.wake, &mut [0; 8]).is_err() {
+            while due.is_none_or(|due| now() < due) && !self.shared.wake.take() {
                 let sources = self.tunnel.descriptors().chain([self.shared.wake.as_fd()]);
                 descriptors::wait_until_readable(sources, due.map(|due| due.since(now())));
                 self.tunnel.carry_frames(&plans);

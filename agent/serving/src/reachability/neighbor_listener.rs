@@ -13,12 +13,11 @@ use std::{
     collections::{BTreeSet, HashMap},
     io,
     net::IpAddr,
-    os::fd::{AsFd, OwnedFd},
+    os::fd::AsFd,
     sync::Arc,
     time::Duration,
 };
 
-use rustix::event::{EventfdFlags, eventfd};
 use tracing::debug;
 
 use self::{
@@ -31,7 +30,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, MILLISECOND, Nanos},
 };
 use baton_config::OnConflict;
-use baton_host::{clock, descriptors, workers};
+use baton_host::{clock, descriptors, wakeup::Wakeup, workers};
 use baton_kernel::Tables;
 use baton_netlink::{RequestSocket, claim::Claim, frame::Frame, link::Mac, link_cache, sysctl};
 
@@ -66,7 +65,7 @@ pub struct VipConflict {
 /// The handle of the thread, which exits when the handle is dropped.
 #[derive(Debug)]
 pub struct NeighborListener {
-    stop: Arc<OwnedFd>,
+    stop: Arc<Wakeup>,
 }
 
 impl NeighborListener {
@@ -74,7 +73,7 @@ impl NeighborListener {
     /// with a warning.
     pub fn start(active: &ActiveConfig, tables: Arc<Tables>, node: NodeHandle) -> io::Result<Self> {
         let locations = locate_vips(active);
-        let stop = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let stop = Arc::new(Wakeup::new()?);
         let stopped = Arc::clone(&stop);
         workers::NEIGHBORS.spawn(move || {
             let interfaces = open_interfaces(&locations);
@@ -95,8 +94,7 @@ impl NeighborListener {
 
 impl Drop for NeighborListener {
     fn drop(&mut self) {
-        // The write fails only if the counter is full, which also stops the thread.
-        rustix::io::write(&*self.stop, &1u64.to_ne_bytes()).ok();
+        self.stop.send();
     }
 }
 
@@ -128,8 +126,8 @@ struct Worker {
 }
 
 impl Worker {
-    fn run(&mut self, stop: &OwnedFd) {
-        while rustix::io::read(stop, &mut [0; 8]).is_err() {
+    fn run(&mut self, stop: &Wakeup) {
+        while !stop.take() {
             let listeners = self.interfaces.iter().flat_map(|interface| &interface.listeners).map(AsFd::as_fd);
             let defenses = self.conflicts.values().filter_map(|conflict| conflict.pending_defense).map(|(_, due)| due);
             let due = defenses.chain(self.predecessors.deadline()).min();

@@ -36,7 +36,7 @@ pub fn receive(world: &mut World, position: usize, process: &mut Process, from: 
 
 /// Removes and returns the pending proposal that an entry results from.
 pub fn settle_proposal(process: &mut Process, entry: &Entry) -> Option<Entry> {
-    let index = process.proposals.iter().position(|(proposed, _)| entry.results_from(proposed))?;
+    let index = process.proposals.iter().position(|(proposed, _)| results_from(entry, proposed))?;
     Some(process.proposals.remove(index).0)
 }
 
@@ -104,5 +104,16 @@ pub fn flush(world: &mut World, position: usize, process: &mut Process) {
     }
     if std::mem::replace(&mut world.machines[position].raft_role, role) != role {
         world.trace_line(Some(position), || format!("  raft is {role} in term {term}"));
+    }
+}
+
+/// Whether an entry equals `proposed`, or is that release with the next owner added by the leader.
+fn results_from(entry: &Entry, proposed: &Entry) -> bool {
+    match (entry, proposed) {
+        (
+            Entry::ReleaseTo { group, epoch, node, incarnation, reason, .. },
+            Entry::Release { group: g, epoch: e, node: n, incarnation: i, reason: r, .. },
+        ) => (group, epoch, node, incarnation, reason) == (g, e, n, i, r),
+        (entry, proposed) => entry == proposed,
     }
 }

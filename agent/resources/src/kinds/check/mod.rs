@@ -21,7 +21,7 @@ mod tests;
 pub mod tls;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
@@ -70,12 +70,8 @@ struct Status {
 }
 
 impl CheckMonitor {
-    fn status(&self) -> MutexGuard<'_, Status> {
-        lock(&self.status)
-    }
-
     fn set_state(&self, state: CheckState) {
-        let before = std::mem::replace(&mut self.status().state, state.clone());
+        let before = std::mem::replace(&mut lock(&self.status).state, state.clone());
         if std::mem::discriminant(&before) != std::mem::discriminant(&state) {
             self.notifier.report(self.prober.common.event(HealthEvent::Checked(state)));
         }
@@ -84,7 +80,7 @@ impl CheckMonitor {
     /// Returns whether probes are needed. A check with group scope continues after a failure, to
     /// detect when the node has recovered.
     fn is_needed(&self) -> bool {
-        let status = self.status();
+        let status = lock(&self.status);
         self.prober.spec.scope != Scope::Group || status.started || matches!(status.state, CheckState::Failing(_))
     }
 
@@ -115,14 +111,14 @@ impl CheckMonitor {
 
     async fn probe_while_needed(self: Arc<Self>) {
         let spec = &self.prober.spec;
-        let state = self.status().state.clone();
+        let state = lock(&self.status).state.clone();
         let mut series = Series::new(spec.rise, spec.fall, state.clone());
         if state != CheckState::Pending {
             self.pause(&series, state == CheckState::Passing).await;
         }
         while self.is_needed() {
             let result = series.probe(&self.prober, || self.clients().unwrap_or_default()).await;
-            self.status().last_probe = (series.began, result.clone().err());
+            lock(&self.status).last_probe = (series.began, result.clone().err());
             self.set_state(series.state());
             self.pause(&series, result.is_ok() && series.state() == CheckState::Passing).await;
         }
@@ -185,7 +181,7 @@ impl Check {
         self.suspend_probing().await;
         let result = self.shared.wait_for_success().await;
         // In maintenance, the group continues after a failed start.
-        self.shared.status().started = true;
+        lock(&self.shared.status).started = true;
         self.shared.set_state(result.clone().map_or_else(CheckState::Failing, |()| CheckState::Passing));
         self.resume_probing();
         let remedy = "check the service, or raise `start_timeout` if it starts slowly";
@@ -217,21 +213,21 @@ impl Resource for Check {
 
     /// Reports whether the check was started, because its probe may succeed on any node.
     fn probe(&mut self) -> Work<'_, Health> {
-        Work::ok(if self.shared.status().started { Health::Running } else { Health::Stopped })
+        Work::ok(if lock(&self.shared.status).started { Health::Running } else { Health::Stopped })
     }
 
     fn start(&mut self, _context: &Context) -> Work<'_, ()> {
-        let passing = matches!(self.shared.status().state, CheckState::Passing | CheckState::Overloaded(_));
+        let passing = matches!(lock(&self.shared.status).state, CheckState::Passing | CheckState::Overloaded(_));
         // The cluster releases the group on a replica, which is not a failed start.
         if self.scope() == Scope::Primary || (self.scope() == Scope::Node && passing) || self.is_advisory() {
-            self.shared.status().started = true;
+            lock(&self.shared.status).started = true;
             return Work::ok(());
         }
         Work::pending(self.start_when_passing())
     }
 
     fn stop(&mut self, _context: &Context) -> Work<'_, ()> {
-        self.shared.status().started = false;
+        lock(&self.shared.status).started = false;
         if self.shared.is_needed() {
             self.resume_probing();
             return Work::ok(());
@@ -247,7 +243,7 @@ impl Resource for Check {
     }
 
     fn monitor(&mut self) -> Work<'_, Health> {
-        let status = self.shared.status();
+        let status = lock(&self.shared.status);
         Work::ok(match &status.state {
             _ if !status.started => Health::Stopped,
             CheckState::Failing(reason) if self.scope() != Scope::Primary => Health::Failed(reason.clone()),
@@ -256,7 +252,7 @@ impl Resource for Check {
     }
 
     fn readiness(&mut self) -> Work<'_, Readiness> {
-        Work::ok(match &self.shared.status().state {
+        Work::ok(match &lock(&self.shared.status).state {
             CheckState::Failing(reason) if self.scope() == Scope::Node && !self.is_advisory() => {
                 Readiness::NotReady(reason.clone())
             }
@@ -265,7 +261,7 @@ impl Resource for Check {
     }
 
     fn verify(&mut self, since: Nanos) -> Work<'_, Fitness> {
-        let status = self.shared.status();
+        let status = lock(&self.shared.status);
         let is_needed = status.started || self.scope() == Scope::Node;
         Work::ok(match (&status.state, &status.last_probe) {
             (CheckState::Failing(reason) | CheckState::Overloaded(reason), _)

@@ -14,19 +14,13 @@ use std::{
 
 use tokio::sync::Notify;
 
-use super::{
-    Contact,
-    instance::Instance,
-    liveness::Liveness,
-    phase::{SharedState, Wakeup},
-    users::User,
-};
+use super::{Contact, instance::Instance, liveness::Liveness, phase::SharedState, users::User};
 use baton_haproxy::{
     changes::{Ledger, Page, Report},
     sources::Origin,
     tracker::Depth,
 };
-use baton_host::{lock, tasks::spawn_blocking};
+use baton_host::{lock, tasks::spawn_blocking, wakeup::Wakeup};
 use baton_types::ids::VoterId;
 
 /// How long a move waits for one exchange or one round of the copier.

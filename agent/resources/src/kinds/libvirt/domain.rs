@@ -10,7 +10,7 @@
 use std::{
     fs, io,
     path::Path,
-    sync::{Arc, Mutex, MutexGuard, Weak},
+    sync::{Arc, Mutex, Weak},
 };
 
 use serde::{Deserialize, Serialize};
@@ -94,7 +94,7 @@ impl Domain {
 
     /// Returns the last known guest, which may have exited.
     pub fn known(&self) -> Option<Arc<RunningGuest>> {
-        self.lock().running.clone()
+        lock(&self.known).running.clone()
     }
 
     /// Finds the guest by its processes. libvirt is not queried, because it may hang or may have
@@ -103,7 +103,7 @@ impl Domain {
     /// # Errors
     /// /proc cannot be read, or a state file cannot be removed.
     pub fn find(&self) -> io::Result<GuestPresence> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         if known.start.is_none() {
             known.start = read_identity(&self.common.file("start")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
         }
@@ -139,7 +139,7 @@ impl Domain {
     /// Returns the running guest, including one that libvirt is still starting. This is cheaper
     /// than [`Self::find`], because /proc is scanned only during a start.
     fn running_or_starting(&self) -> io::Result<Option<Arc<RunningGuest>>> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         if let Some(running) = self.known_if_running(&mut known) {
             return Ok(Some(running));
         }
@@ -159,7 +159,7 @@ impl Domain {
         let qemu = Process::find(&identity)?;
         let record = Record { guest: running.guest.clone(), qemu: identity };
         save_state(&self.common.file("json"), &record)?;
-        self.lock().running = Some(Arc::new(RunningGuest { guest: record.guest, qemu, untracked: false }));
+        lock(&self.known).running = Some(Arc::new(RunningGuest { guest: record.guest, qemu, untracked: false }));
         Ok(())
     }
 
@@ -172,7 +172,7 @@ impl Domain {
     /// Fails if `virsh` cannot be spawned or recorded, or with `Interrupted` if the caller has
     /// cancelled.
     pub fn begin_start(&self, caller: &CallerToken) -> io::Result<Arc<Process>> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         let start = self.spawn_virsh(&virsh::start(&self.spec), "start", caller)?;
         known.start = Some(Arc::clone(&start));
         Ok(start)
@@ -183,7 +183,7 @@ impl Domain {
     /// # Errors
     /// As [`Self::begin_start`].
     pub fn begin_migration(&self, argv: &[String], caller: &CallerToken) -> io::Result<Arc<Process>> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         let migration = self.spawn_virsh(argv, "move", caller)?;
         known.migration = Some(Arc::clone(&migration));
         Ok(migration)
@@ -192,7 +192,7 @@ impl Domain {
     /// Returns the `virsh` process of the current or just finished migration. This includes one
     /// that a previous agent spawned, if it is still running.
     pub fn migration_process(&self) -> Option<Arc<Process>> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         if known.migration.is_none() {
             known.migration =
                 read_identity(&self.common.file("move")).and_then(|i| Process::find(&i).ok()).map(Arc::new);
@@ -205,7 +205,7 @@ impl Domain {
     /// # Errors
     /// The state file cannot be removed.
     pub fn clear_migration(&self) -> io::Result<()> {
-        self.lock().migration = None;
+        lock(&self.known).migration = None;
         remove(&self.common.file("move"))
     }
 
@@ -237,7 +237,7 @@ impl Domain {
     /// # Errors
     /// The state file cannot be removed.
     pub fn forget(&self) -> io::Result<()> {
-        self.lock().running = None;
+        lock(&self.known).running = None;
         remove(&self.common.file("json"))
     }
 
@@ -247,7 +247,7 @@ impl Domain {
     /// # Errors
     /// The state file cannot be written.
     pub fn migrated_away_in(&self, epoch: Epoch) -> io::Result<bool> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         if let Some(tenure) = self.tenure(&mut known).filter(|tenure| tenure.epoch == epoch) {
             return Ok(tenure.left);
         }
@@ -260,7 +260,7 @@ impl Domain {
     /// # Errors
     /// The state file cannot be written.
     pub fn record_migrated_away(&self) -> io::Result<()> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         // Without a tenure, the guest was never started on this node.
         let Some(tenure) = self.tenure(&mut known) else { return Ok(()) };
         self.save_tenure(&mut known, Tenure { left: true, ..tenure })
@@ -271,7 +271,7 @@ impl Domain {
     /// # Errors
     /// The state file cannot be written.
     pub fn record_returned(&self, running: &RunningGuest) -> io::Result<()> {
-        let mut known = self.lock();
+        let mut known = lock(&self.known);
         // A process that has exited may be the one that migrated away.
         let Some(tenure) = self.tenure(&mut known).filter(|t| t.left && !running.qemu.has_exited()) else {
             return Ok(());
@@ -310,10 +310,6 @@ impl Domain {
 
     fn object(&self) -> String {
         format!("guest {}", self.spec.guest.domain)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DomainState> {
-        lock(&self.known)
     }
 }
 
