@@ -47,6 +47,7 @@ fn a_slow_restart_moves_the_group_unless_a_notify_script_has_caused_it() -> Resu
 #[test]
 fn a_reload_that_is_under_way_is_not_recommended() -> Result<()> {
     let pair = slow_pair("slow-advice", 6, "")?;
+    pair.run("lb1", ": >/run/slow.lua")?;
     pair.run("lb2", &format!("echo '# new' >>{CFG}; baton resource reload web haproxy"))?;
     let journal = pair.run("lb2", "journalctl -u baton")?;
     ensure!(!journal.contains("has changed since HAProxy loaded it"), "{journal}");
