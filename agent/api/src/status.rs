@@ -22,7 +22,10 @@ pub use self::{
     pair::{PairBlocker, PairStatus, VipAnswer},
     vip::{AddressConflict, ProbeStatus, VipStatus},
 };
-use crate::{health::Problem, risks::Risk};
+use crate::{
+    health::Problem,
+    risks::{Outcome, Risk},
+};
 use baton_migration::MigrationStatus;
 use baton_placement::Ineligibility;
 use baton_protocol::quorum::Quorum;
@@ -139,7 +142,13 @@ impl StatusReport {
             let mut members = self.voters.iter().filter(|member| member.name == *node);
             members.any(|member| member.reloading || (is_held && self.is_migrating(member)))
         };
-        self.risks.iter().filter(move |risk| risk.nodes.is_empty() || !risk.nodes.iter().all(is_busy))
+        let risks = self.risks.iter().filter(|risk| risk.outcome == Outcome::Stops || self.can_compare_nodes());
+        risks.filter(move |risk| risk.nodes.is_empty() || !risk.nodes.iter().all(is_busy))
+    }
+
+    /// An agent that reloads or cuts over has not yet looked at its network and its service.
+    pub fn can_compare_nodes(&self) -> bool {
+        !self.voters.iter().any(|member| member.reloading || self.is_migrating(member))
     }
 
     /// Whether a member is taking the steps of a cutover or a rollback. It reports a step that keeps failing.

@@ -103,9 +103,7 @@ pub(super) fn is_due_to_change(status: &StatusReport, problem: &Condition) -> bo
     if [catalog::CONFIGURATION_MISMATCH.code, catalog::RUNTIME_STATE_DIFFERS.code].contains(&code) {
         members.any(|member| member.installing && member.liveness == Liveness::Alive)
     } else {
-        // These compare two nodes, of which one has not yet looked at its network and its service.
-        let needs_partner = [catalog::NO_FORWARDING.code, catalog::NOT_READY.code].contains(&code);
-        needs_partner && members.any(|member| member.reloading || status.is_migrating(member))
+        [catalog::NO_FORWARDING.code, catalog::NOT_READY.code].contains(&code) && !status.can_compare_nodes()
     }
 }
 
