@@ -7,7 +7,8 @@ use anyhow::{Context as _, Result, ensure};
 use super::{balancers::Balancers, warnings};
 use crate::chaos::leaks::Footprint;
 
-/// The name of each quantity, and how much it may grow from the second quarter of an agent's life to the last.
+/// The name of each quantity, and how much it may grow from the third quarter of an agent's life to the last.
+/// Until then, each of the allocator's arenas is still reaching the peak that it keeps.
 const QUANTITIES: [(&str, u64); 5] =
     [("KiB of memory", 1_536), ("threads", 2), ("descriptors", 4), ("pinned BPF objects", 0), ("KiB of data", 512)];
 /// Fewer samples show only how an agent warms up.
@@ -49,14 +50,15 @@ impl Growth {
 
     /// Checks the agents that have lived long enough, and describes them.
     pub fn check(&self) -> Result<String> {
-        let mut text = String::new();
+        let (mut text, mut is_level) = (String::new(), true);
         for ((member, _), samples) in self.0.iter().filter(|(_, samples)| samples.len() >= SAMPLES_MIN) {
             for (quantity, (name, margin)) in QUANTITIES.into_iter().enumerate() {
                 let medians = quarterly_medians(&Vec::from_iter(samples.iter().map(|sample| sample[quantity])));
                 writeln!(text, "{member}: {medians:?} {name}")?;
-                ensure!(medians[3] <= medians[1] + margin, "the agent on {member} keeps growing:\n{text}");
+                is_level &= medians[3] <= medians[2] + margin;
             }
         }
+        ensure!(is_level, "an agent keeps growing:\n{text}");
         Ok(text)
     }
 }
