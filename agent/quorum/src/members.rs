@@ -45,7 +45,7 @@ impl Members {
     /// Returns the newest membership in a log, whether or not it is committed.
     pub fn from_log(log: &Log, view: &SharedAppliedState) -> Self {
         let (mut newest, applied) = {
-            let view = lock(&view);
+            let view = lock(view);
             (view.membership.clone(), view.applied.map(|id| id.index))
         };
         log.for_each_entry_after(applied, |entry| {
