@@ -1,6 +1,6 @@
 //! `move`: the effect of a switchover on clients under load, for Baton, keepalived and Pacemaker.
 //!
-//! Each trial has a new cluster, HAProxy on both nodes, and the standard load. The baseline is a
+//! Each trial has a new pair, HAProxy on both nodes, and the standard load. The baseline is a
 //! period of the same length with the same clients, immediately before the switchover.
 
 use std::{fmt, str::FromStr, thread, time::Duration};
@@ -113,9 +113,10 @@ impl Row {
     }
 
     fn system(self, profile: &Profile) -> Box<dyn System> {
+        let pair = || Baton::new(profile.clone()).network_pair();
         match self {
-            Self::Baton => Box::new(Baton::new(profile.clone()).with_haproxy("")),
-            Self::BatonLeave => Box::new(Baton::new(profile.clone()).with_haproxy("drain = \"leave\"")),
+            Self::Baton => Box::new(pair().with_haproxy("")),
+            Self::BatonLeave => Box::new(pair().with_haproxy("drain = \"leave\"")),
             Self::KeepalivedStop => Box::new(Keepalived::fastest_realtime()),
             Self::KeepalivedPriority => Box::new(Keepalived::fastest_realtime().moved_by_priority()),
             Self::KeepalivedDefault => Box::new(Keepalived::default_setting()),
@@ -202,9 +203,10 @@ pub fn first_lines(error: &Error) -> String {
 /// Measures one switchover in a new cluster.
 fn trial(row: Row, profile: &Profile, arguments: &Arguments) -> Result<Sample> {
     let is_baton = matches!(row, Row::Baton | Row::BatonLeave);
-    let spec = Spec { arbiter: is_baton, ..Spec::standard("move") };
+    let builder = Scene::builder(Spec { arbiter: false, ..Spec::standard("move") })?;
+    let builder = if is_baton { builder.with_gateway()? } else { builder };
     let proxied = if is_baton { Proxied::BySystem } else { Proxied::ByLab };
-    let mut scene = Scene::builder(spec)?.with_load(proxied).start(row.system(profile))?;
+    let mut scene = builder.with_load(proxied).start(row.system(profile))?;
     let owner = scene.wait_until_steady(TIMEOUT)?;
     let usual = http::Spec::standard((VIP4, proxy::PORT).into());
     let spec = http::Spec { persistent: arguments.kept, new_per_second: arguments.new, ramp: RAMP, ..usual };

@@ -1,7 +1,7 @@
 //! `recovery`: the time from a fault until each TCP client of HAProxy has completed a new request.
 //!
 //! The clients reconnect as soon as they learn that their connection is gone, and have no timeout.
-//! Every trial gets a new cluster, and the systems alternate within each round.
+//! Every trial gets a new pair, and the systems alternate within each round.
 
 use std::{collections::BTreeMap, io::Write as _, iter, thread, time::Duration};
 
@@ -156,10 +156,11 @@ fn trial(row: Row, arguments: &Arguments, samples: &mut Samples) -> Result<()> {
         Row::Pacemaker => Box::new(Pacemaker::new(Method::Move).with_portblock(proxy::PORT)),
         Row::KeepalivedDefault => Box::new(Keepalived::default_setting()),
         Row::PacemakerTuned => Box::new(Pacemaker::new(Method::Move).tuned().with_portblock(proxy::PORT)),
-        Row::BatonNoGrace => Box::new(baton()?.with_group_settings(NO_GRACE).with_haproxy("")),
-        _ => Box::new(baton()?.with_haproxy("")),
+        Row::BatonNoGrace => Box::new(baton()?.network_pair().with_group_settings(NO_GRACE).with_haproxy("")),
+        _ => Box::new(baton()?.network_pair().with_haproxy("")),
     };
-    let builder = Scene::builder(Spec { arbiter: is_baton, clients: 2, ..Spec::standard("bench-recovery") })?;
+    let builder = Scene::builder(Spec { arbiter: false, clients: 2, ..Spec::standard("bench-recovery") })?;
+    let builder = if is_baton { builder.with_gateway()? } else { builder };
     if row == Row::BatonPhysical {
         hardware::imitate(&builder.lab, Wiring::TwoCards)?;
     }
