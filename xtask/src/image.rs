@@ -190,4 +190,13 @@ mod tests {
             assert!(text.contains(&format!("image: {}\n", super::name())));
         }
     }
+
+    /// The runtime's default profile forbids mounting the BPF filesystem.
+    #[test]
+    fn the_static_pod_is_unconfined_in_old_and_new_kubernetes() {
+        let pod = include_str!("../../config/container/static-pod.yaml");
+        let (metadata, container) = pod.split_once("  containers:\n    - name: baton\n").unwrap();
+        assert!(metadata.contains("\n    container.apparmor.security.beta.kubernetes.io/baton: unconfined\n"));
+        assert!(container.contains("\n        appArmorProfile:\n          type: Unconfined\n"));
+    }
 }

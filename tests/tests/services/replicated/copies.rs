@@ -55,7 +55,23 @@ fn accept_a_loss(site: &mut DatabaseSite, primary: usize) -> Result<()> {
     site.restore(primary)?;
     ensure!(site.wait_for_redundancy()? != primary && site.writer.take_lost()? > 0);
     site.run(primary, "find /var/lib/mysql* /var/lib/postgresql -path '*.diverged-*/original' | grep .")?;
+    let events = site.baton(&["events"])?;
+    ensure!(site.engine == Engine::MariaDb || events.contains("because nothing proves"), "{events}");
     survive(site, &[Fault::Move])
+}
+
+/// Each failure comes as soon as the status is `OK`, so the replica has only just started.
+#[test]
+fn postgresql_is_rewound_after_each_of_several_failovers_in_a_row() -> Result<()> {
+    scenario(Engine::PostgreSql, |site, primary| {
+        site.take_diverged(1 - primary)?;
+        for _ in 0..4 {
+            ensure!(site.trial(Fault::Crash, TIMEOUT)?.is_some(), "no write was accepted after the crash");
+        }
+        let copies = site.take_diverged(0)? + &site.take_diverged(1)?;
+        ensure!(copies.is_empty(), "a failover has ended in a full copy:\n{}", site.baton(&["events"])?);
+        Ok(())
+    })
 }
 
 #[test]
