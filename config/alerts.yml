@@ -314,7 +314,8 @@ groups:
 
       - alert: BatonLeaseNotEnforced
         expr: |
-          (baton_lease_enforced == 0 and on (job, instance, cluster) baton_group_vips > 0)
+          (baton_lease_enforced == 0 and on (job, instance, cluster) baton_group_vips > 0
+            unless on (job, instance, cluster) baton_is_arbiter == 1)
             * on (job, instance, cluster) group_left (cluster_name) baton:member:info
         for: 1m
         labels: {severity: warning}
@@ -322,7 +323,7 @@ groups:
           summary: "The lease on {{ $labels.instance }} is not enforced in the kernel"
           description: >-
             If the agent hangs while it owns a group, two nodes may respond on the same VIP. Check the agent log for
-            BPF errors at startup. On an arbiter without BPF, silence this alert.
+            BPF errors at startup.
           runbook_url: docs/troubleshooting/alerts.md#batonleasenotenforced
 
       - alert: BatonLeaseLapses

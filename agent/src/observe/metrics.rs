@@ -10,7 +10,7 @@ use baton_api::{
 };
 use baton_cluster::{
     entry::{AdminFlag, Scope},
-    ids::GroupId,
+    ids::{GroupId, Role},
 };
 use baton_kernel::Tables;
 use baton_serving::{components::Facts, health::rejected_traffic};
@@ -31,6 +31,7 @@ pub fn collect(observers: &Observers, facts: &Facts, status: &StatusReport) -> M
     let mut metrics = MetricsSnapshot {
         cluster: status.cluster.clone(),
         node: status.node.clone(),
+        is_arbiter: status.role == Role::Arbiter,
         health: HealthLevel::default(),
         quorum: status.quorum,
         leader: status.leader.clone(),

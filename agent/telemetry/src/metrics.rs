@@ -92,6 +92,7 @@ impl Scrape {
             s.leader.iter().map(|_| ([("leader", leader)], 1.0)),
         )?;
         out.gauge("is_leader", "Whether this member is the Raft leader", flag(!leader.is_empty() && leader == s.node))?;
+        out.gauge("is_arbiter", "Whether this member is an arbiter", flag(s.is_arbiter))?;
         out.gauge("raft_term", "The current Raft term", s.term as f64)?;
         out.gauge("raft_applied_index", "Index of the last Raft log entry applied on this member", s.applied as f64)?;
         out.gauge("gate_applied_index", "Index of the last Raft log entry applied to the gate", s.gate_index as f64)?;

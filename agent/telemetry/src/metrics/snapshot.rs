@@ -9,6 +9,7 @@ pub struct MetricsSnapshot {
     pub cluster: String,
     /// The name of this member.
     pub node: String,
+    pub is_arbiter: bool,
     /// The verdict of `baton status` on this member.
     pub health: HealthLevel,
     /// Whether a majority is reachable and a leader is known.
