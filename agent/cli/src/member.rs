@@ -54,8 +54,8 @@ enum Action {
     /// Remove a member from the cluster
     ///
     /// The member may be offline, but must own no groups. If only two nodes remain, they need fence
-    /// devices. If the other members have `accept_changes = true`, it is also removed from their
-    /// configuration.
+    /// devices or `tie_breaker = "network"`. If the other members have `accept_changes = true`, it
+    /// is also removed from their configuration.
     Remove {
         /// Name of the member
         #[arg(value_name = "MEMBER")]

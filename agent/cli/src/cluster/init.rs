@@ -39,7 +39,7 @@ use baton_types::ids::Role;
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(3);
 
 const PAIR_CHOICES: &str = "two nodes cannot distinguish a failed peer from a failed link. Choose one of these \
-    (docs/how-to/two-node-cluster.md):
+    (docs/concepts/quorum-and-leases.md#failure-modes):
   --arbiter arb=10.0.0.3
       Any third Linux machine votes. There are never two owners.
   --fence lb1=fence_ipmilan,ip=10.9.0.1,username=baton,password=/etc/baton/ipmi.password --fence lb2=…

@@ -36,7 +36,9 @@ pub(super) fn invite(
     }
     let needs_tie_breaker = old_daemon == OldDaemon::Keepalived && draft.is_two_node();
     if needs_tie_breaker && !draft.network_tie_breaker {
-        return usage("two nodes need `--tie-breaker network` or an `--arbiter`; see docs/how-to/two-node-cluster.md");
+        return usage(
+            "two nodes need `--tie-breaker network` or an `--arbiter`; see docs/how-to/two-plain-machines.md",
+        );
     }
     if !needs_tie_breaker && draft.network_tie_breaker {
         return usage("`--tie-breaker` is only for a keepalived pair without an arbiter");

@@ -23,7 +23,7 @@ pub(super) struct PowerArgs {
     /// Do not ask for confirmation; required when not run in a terminal
     #[arg(long)]
     yes: bool,
-    /// Power off even if the node owns groups, is this machine, or the local agent is unreachable
+    /// With `off` and `reboot`: proceed even if the node owns groups, is this machine, or the local agent is unreachable
     #[arg(long)]
     force: bool,
 }

@@ -261,7 +261,7 @@ pub(crate) fn validate_change(ctx: &Context<'_>, voter: VoterId, on: bool) -> Re
 }
 
 /// Checks whether two nodes can run without the third voter. Afterward, one can continue without
-/// the other only by fencing it.
+/// the other only by fencing it, or with the network as its tie-breaker.
 fn check_vacating(ctx: &Context<'_>, voter: VoterId, [a, b]: [VoterId; 2]) -> Result<(), RequestRefused> {
     let refuse = |why: String| {
         Err(RequestRefused::Removal(format!("removing {} would leave fewer than three members, {why}", voter.name())))
@@ -273,7 +273,8 @@ fn check_vacating(ctx: &Context<'_>, voter: VoterId, [a, b]: [VoterId; 2]) -> Re
         if report.pairs_with & other.bit() == 0 {
             return refuse(format!(
                 "and {} has no fence device for {} or has a group that uses watchdog fencing; add a \
-                         member first, use `baton member replace`, or see docs/how-to/two-node-cluster.md",
+                 member first, use `baton member replace`, or set `tie_breaker = \"network\"` \
+                 (docs/operations/members.md)",
                 node.name(),
                 other.name()
             ));
