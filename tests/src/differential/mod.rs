@@ -35,7 +35,7 @@ use self::{
     commands::Cluster,
     control::Control,
     growth::Growth,
-    schedule::{OVERLOAD_TIME, Operation, Step, World, schedule},
+    schedule::{Change, OVERLOAD_TIME, Operation, Step, World, schedule},
     site::{Site, Trait},
     verdict::{Observation, Promise},
     warnings::Expected,
@@ -45,6 +45,8 @@ use crate::{booted_site::NODES, chaos::pair::YIELDING_TIME, ensure_safe, overlap
 
 /// The 60 s in which a group moves only once for overload, and the time that the check needs to recover.
 const OVERLOAD_DAMPING: Duration = Duration::from_secs(70);
+/// What `baton config apply` says while the standby is off, or is still booting.
+const NO_STANDBY_WARNING: &str = "the owner is the first to try the change";
 
 /// A rule that Baton can break. Any other error is one of the lab.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,7 +218,10 @@ impl Life {
         let performed = self.cluster.perform(operation, self.world, *number);
         self.control.wait()?;
         self.period.promise.include(operation, self.world);
-        let Cluster { balancers, managed, .. } = &self.cluster;
+        let Cluster { balancers, managed, transcript, .. } = &self.cluster;
+        if *operation == Operation::Apply(Change::FailingCheck) && transcript.contains(NO_STANDBY_WARNING) {
+            self.period.promise.include_announced_failover();
+        }
         if let Operation::Faults(episode) = operation {
             self.has_run_apart |= episode.0.len() > 1 || episode.has_named_risk(balancers.site.network);
             self.period.may_have_two_owners |=

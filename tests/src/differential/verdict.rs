@@ -77,17 +77,7 @@ impl Promise {
                 _ => false,
             };
         match operation {
-            // The command says so before it asks for a confirmation.
-            Drill => {
-                self.may_break = true;
-                self.allowance += TOLERANCE;
-            }
-            // The command warns that the owner is the first to try the change.
-            Apply(Change::FailingCheck) if world.condition == Some(Condition::StandbyOff) => {
-                self.has_disruption = true;
-                self.may_break = true;
-                self.allowance += TOLERANCE;
-            }
+            Drill => self.include_announced_failover(),
             Migrate => self.hides_owner = true,
             Overload => {
                 self.hides_owner = true;
@@ -102,6 +92,13 @@ impl Promise {
             Faults(episode) => self.include_faults(episode, world),
             _ => {}
         }
+    }
+
+    /// Adds a failover about which a command has warned before it asked for a confirmation.
+    pub fn include_announced_failover(&mut self) {
+        self.has_disruption = true;
+        self.may_break = true;
+        self.allowance += TOLERANCE;
     }
 
     fn include_faults(&mut self, episode: &Episode, world: World) {
