@@ -6,6 +6,7 @@
 set -e
 mount --make-rprivate /
 mountpoint -q "$1" || mount -t tmpfs tmpfs "$1"
+# After a reboot, these exist already.
 mkdir -p "$1/upper" "$1/work" "$1/root"
 mount -t overlay overlay -o "lowerdir=${3:-/},upperdir=$1/upper,workdir=$1/work" "$1/root"
 cd "$1/root"
