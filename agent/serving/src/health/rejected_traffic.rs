@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use crate::components::{Component, Context};
 use baton_backplane::channel::Channel;
-use baton_cluster::ids::{MILLISECOND, Nanos};
+use baton_cluster::ids::{Incarnation, MILLISECOND, Nanos};
 use baton_ebpf::wire::LINKS_MAX;
 use baton_kernel::Tables;
 
@@ -13,6 +13,7 @@ const PERIOD: Nanos = 60_000 * MILLISECOND;
 /// The shortest interval between two reads of the counters.
 const READ_INTERVAL: Nanos = 200 * MILLISECOND;
 const STRAY: &str = "stray";
+const FORMER_STARTS: &str = "former_starts";
 
 /// The number of rejections by reason.
 type Counts = BTreeMap<&'static str, u64>;
@@ -24,20 +25,14 @@ pub struct RejectedTraffic {
     baselines: [Counts; 2],
     period_began: Option<Nanos>,
     next_read: Nanos,
-    /// Changes when a replacement begins or ends.
-    replacements: (usize, u64),
+    /// The sum of the incarnations on record, which changes when a member starts or is replaced.
+    incarnations: Incarnation,
 }
 
 impl RejectedTraffic {
     /// `read` returns the totals since the agent started.
     pub fn new(read: impl Fn() -> Counts + Send + Sync + 'static) -> Self {
-        Self {
-            read: Arc::new(read),
-            baselines: Default::default(),
-            period_began: None,
-            next_read: 0,
-            replacements: (0, 0),
-        }
+        Self { read: Arc::new(read), baselines: Default::default(), period_began: None, next_read: 0, incarnations: 0 }
     }
 
     fn forget(&mut self, reason: &str) {
@@ -68,12 +63,12 @@ impl Component for RejectedTraffic {
         if context.snapshot.core.unreachable_mask() != 0 {
             self.forget(STRAY);
         }
-        // A new machine counts as outdated until its replacement is complete.
+        // A new machine counts as outdated until its start is on record. A second machine with its ID remains so.
         let state = context.snapshot.core.state();
-        let vacant = state.replaced.keys().filter(|member| state.is_vacant(**member)).count();
-        let replacements = (vacant, state.replaced.values().sum());
-        if std::mem::replace(&mut self.replacements, replacements) != replacements {
-            self.forget("former_starts");
+        let incarnations =
+            state.voters.values().map(|voter| voter.incarnation).chain(state.former.values().copied()).sum();
+        if std::mem::replace(&mut self.incarnations, incarnations) != incarnations {
+            self.forget(FORMER_STARTS);
             self.forget("outdated");
         }
     }
@@ -81,7 +76,7 @@ impl Component for RejectedTraffic {
 
 /// Returns the totals of the reasons that the status shows.
 pub fn count(tables: &Tables, channel: &Channel) -> Counts {
-    let is_shown = |(reason, _): &(&str, u64)| matches!(*reason, "strangers" | "bad_handshakes" | "former_starts");
+    let is_shown = |(reason, _): &(&str, u64)| matches!(*reason, "strangers" | "bad_handshakes" | FORMER_STARTS);
     datagrams(tables).into_iter().chain(channel.counters().all().into_iter().filter(is_shown)).collect()
 }
 
@@ -101,6 +96,8 @@ mod tests {
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     };
+
+    use baton_cluster::entry::Entry;
 
     use super::*;
     use crate::components::testing::{B, Fixture, cluster};
@@ -134,5 +131,22 @@ mod tests {
         total.fetch_add(3, Relaxed);
         node.update(&mut rejected);
         assert_eq!(rejected.recent(), BTreeMap::from([("forged".to_owned(), 3)]));
+    }
+
+    #[test]
+    fn the_connections_of_a_new_machine_are_forgotten_once_its_start_is_on_record() {
+        let (mut node, total) = (Fixture::new(&cluster()), Arc::new(AtomicU64::new(0)));
+        let counted = Arc::clone(&total);
+        let mut rejected = RejectedTraffic::new(move || [(FORMER_STARTS, counted.load(Relaxed))].into());
+        let mut recent_after = |node: &mut Fixture, connections| {
+            total.fetch_add(connections, Relaxed);
+            node.pass(READ_INTERVAL);
+            node.update(&mut rejected);
+            rejected.recent().get(FORMER_STARTS).copied()
+        };
+        assert_eq!([recent_after(&mut node, 0), recent_after(&mut node, 16)], [None, Some(16)]);
+        node.apply(Entry::Barrier { voter: B, incarnation: 40 });
+        assert_eq!(recent_after(&mut node, 0), None);
+        assert_eq!(recent_after(&mut node, 12), Some(12), "a second machine with this ID is still reported");
     }
 }
