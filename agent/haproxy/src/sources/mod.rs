@@ -16,7 +16,7 @@ pub(crate) use self::{
     servers::Servers,
 };
 pub use self::{
-    origin::{Origin, has_changed_since},
+    origin::{Origin, digest, has_changed_since},
     servers::out_of_service_in,
 };
 use crate::{

@@ -1,11 +1,14 @@
 //! The files that a worker has loaded, as far as they are still the same.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, Metadata},
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
+
+use ring::digest::{Context, SHA256};
 
 use crate::cfg::Cfg;
 
@@ -68,6 +71,21 @@ pub fn has_changed_since(file: &Path, time: SystemTime) -> bool {
     };
     let mut links = file.ancestors().flat_map(fs::symlink_metadata).filter(Metadata::is_symlink);
     fs::metadata(file).is_ok_and(is_newer) || links.any(is_newer)
+}
+
+/// Returns a digest of a file's contents, or of the names in a directory.
+pub fn digest(path: &Path) -> Option<Vec<u8>> {
+    let mut context = Context::new(&SHA256);
+    if path.is_file() {
+        context.update(&fs::read(path).ok()?);
+    } else {
+        let names: BTreeSet<_> = fs::read_dir(path).ok()?.flatten().map(|entry| entry.file_name()).collect();
+        for name in names {
+            context.update(name.as_encoded_bytes());
+            context.update(b"/");
+        }
+    }
+    Some(context.finish().as_ref().to_vec())
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ impl FileHooks for Setup {
     }
 
     fn validate(&self) -> Result<(), String> {
-        preflight::examine(self)
+        preflight::examine_for_reload(self).map(drop)
     }
 
     fn effect(&self) -> FileEffect {

@@ -42,7 +42,7 @@ const LOG_TAIL_BYTES: usize = 8 << 10;
 const PARSE_TIME_MAX: Duration = Duration::from_millis(250);
 
 /// A running HAProxy instance.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Running {
     /// The client of the stats socket.
     pub client: Client,
@@ -70,6 +70,12 @@ impl Running {
     /// Returns whether the stats socket accepts changes, as far as the configuration shows.
     pub fn accepts_changes(&self) -> bool {
         self.cfg.sockets.iter().all(|socket| socket.admin || socket.path().as_deref() != Some(self.client.path()))
+    }
+
+    /// Returns a copy with the stats socket that the files name now, if that is another one.
+    pub fn with_moved_socket(&self, setup: &Setup) -> Option<Self> {
+        let (_, client) = read(setup).ok()?;
+        (client.path() != self.client.path()).then(|| Self { client, ..self.clone() })
     }
 
     /// Returns a copy with the worker that serves after a reload.

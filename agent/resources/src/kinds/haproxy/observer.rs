@@ -14,7 +14,7 @@ use super::{
     launch::{Running, log_file, truncate_log, workers},
     liveness::{Liveness, Sample},
     loading::is_loading,
-    outdated,
+    outdated::LoadedFiles,
     peers::Peers,
     phase::SharedState,
     readiness::{Findings, Proxies},
@@ -58,6 +58,7 @@ pub fn spawn(setup: &Arc<Setup>, shared: &Arc<SharedState>) -> io::Result<JoinHa
         setup: Arc::clone(setup),
         shared: Arc::clone(shared),
         proxies: None,
+        files: LoadedFiles::default(),
         outdated_since: None,
         slow_checks_due: Instant::now(),
         old_workers: BTreeMap::new(),
@@ -72,7 +73,8 @@ struct Observer {
     shared: Arc<SharedState>,
     /// The last response, which stands while HAProxy gives none.
     proxies: Option<Proxies>,
-    /// Since when a file has been newer than the worker.
+    files: LoadedFiles,
+    /// Since when a file has differed from what the worker loaded.
     outdated_since: Option<Instant>,
     slow_checks_due: Instant,
     old_workers: BTreeMap<u32, Activity>,
@@ -145,8 +147,7 @@ impl Observer {
                 Ok((info, proxies)) if info.pid != 0 && !info.stopping => {
                     self.proxies = proxies.or(self.proxies.take());
                     if info.pid != running.worker.pid() || info.release() != Some(running.release) {
-                        self.shared.has_other_worker.store(true, SeqCst);
-                        self.shared.supervisor.send();
+                        self.report_other_worker();
                     }
                     return Sample::Answered;
                 }
@@ -156,7 +157,17 @@ impl Observer {
             }
             thread::sleep(RETRY_INTERVAL);
         }
+        // The old worker may run for hours after a reload that has moved the socket.
+        if is_closed && running.with_moved_socket(&self.setup).is_some_and(|it| it.client.query("show info").is_ok()) {
+            self.report_other_worker();
+            return Sample::BetweenWorkers;
+        }
         explain_silence(running, is_closed)
+    }
+
+    fn report_other_worker(&self) {
+        self.shared.has_other_worker.store(true, SeqCst);
+        self.shared.supervisor.send();
     }
 
     fn run_slow_checks(&mut self, running: &Running) {
@@ -196,7 +207,7 @@ impl Observer {
         }
         // On a busy machine, a reload that has begun can take longer than the delay.
         let is_reloading = self.shared.reloading.try_lock().is_err();
-        let changed = outdated::changed_file(&self.setup, running).filter(|_| !is_reloading);
+        let changed = self.files.find_changed(&self.setup, running).filter(|_| !is_reloading);
         self.outdated_since = changed.as_ref().map(|_| self.outdated_since.unwrap_or_else(Instant::now));
         if let Some(file) = changed
             && self.outdated_since.is_some_and(|since| since.elapsed() >= RELOAD_DELAY)

@@ -8,7 +8,10 @@ use baton_host::process::Process;
 
 /// Describes everything that would keep the group's HAProxy from serving here.
 pub fn problems(config: &Config, group: &Group) -> Vec<String> {
-    let problem = |setup: Setup| examine(&setup).err().map(|why| format!("{}: {why}", setup.name));
+    let problem = |setup: Setup| {
+        let why = examine(&setup).err()?;
+        Some(format!("{}: {why}{}", setup.name, bind_advice(&setup, group).unwrap_or_default()))
+    };
     Setup::of(config, group).into_iter().filter(|setup| setup.name == setup.instance).filter_map(problem).collect()
 }
 
@@ -18,27 +21,44 @@ pub(super) fn validate_file(setup: &Setup) -> Result<Client, String> {
     check::check(setup).map(|()| client)
 }
 
-pub(super) fn examine(setup: &Setup) -> Result<(), String> {
+fn examine(setup: &Setup) -> Result<(), String> {
+    let Some((process, client)) = examine_for_reload(setup)? else { return Ok(()) };
+    Err(format!(
+        "HAProxy (process {}) is running but does not respond on {}; reload it so that it opens this stats socket",
+        process.pid(),
+        client.path().display()
+    ))
+}
+
+/// Checks that HAProxy could load its files. Returns a running HAProxy that has yet to open their stats socket.
+pub(super) fn examine_for_reload(setup: &Setup) -> Result<Option<(Process, Client)>, String> {
     let client = validate_file(setup)?;
     if let Some(master) = launch::discover(setup, &client) {
-        return launch::query_worker(&client, &master).map(drop);
+        return launch::query_worker(&client, &master).map(|_| None);
     }
-    let socket = client.path().display();
-    let unreachable = match &setup.spec.managed {
+    let running = match &setup.spec.managed {
         ManagedBy::Systemd(name) => Some(unit::main_process(name)?),
         ManagedBy::Process => running_with_file(setup),
     };
-    match (unreachable, client.path().parent()) {
-        (Some(process), _) => Err(format!(
-            "HAProxy (process {}) is running but does not respond on {socket}; reload it so that it opens this stats \
-             socket",
-            process.pid()
-        )),
-        (None, Some(directory)) if !directory.is_dir() && !directory.starts_with(&setup.run_dir) => {
-            Err(format!("the directory of the stats socket {socket} does not exist; create it, or correct the path"))
-        }
-        (None, _) => Ok(()),
+    if client.path().parent().is_some_and(|directory| !directory.is_dir() && !directory.starts_with(&setup.run_dir)) {
+        let socket = client.path().display();
+        return Err(format!(
+            "the directory of the stats socket {socket} does not exist; create it, or correct the path"
+        ));
     }
+    Ok(running.map(|process| (process, client)))
+}
+
+/// Before the first start of an agent, a unit cannot bind a VIP.
+fn bind_advice(setup: &Setup, group: &Group) -> Option<String> {
+    let ManagedBy::Systemd(name) = &setup.spec.managed else { return None };
+    unit::main_process(name).err()?;
+    let text = fs::read_to_string(&setup.config).ok()?;
+    let binds: Vec<&str> = text.lines().filter(|line| line.trim_start().starts_with("bind")).collect();
+    let vip = group.vips.iter().find(|vip| binds.iter().any(|line| line.contains(&vip.address.to_string())))?.address;
+    let family = if vip.is_ipv4() { "ipv4" } else { "ipv6" };
+    let is_allowed = fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")).ok()?.trim() != "0";
+    (!is_allowed).then(|| format!(". To let HAProxy bind {vip}, first run `sysctl net.{family}.ip_nonlocal_bind=1`"))
 }
 
 /// Returns an HAProxy in this network namespace that was started with the configured file.

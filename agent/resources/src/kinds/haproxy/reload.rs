@@ -77,7 +77,7 @@ pub fn load_files(setup: &Setup, shared: &SharedState) -> Result<(), String> {
     let last = tracked();
     before.retain(|id, _| !known.contains_key(id) || last.contains_key(id));
     before.extend(last.into_iter().filter(|(id, state)| known.get(id) != Some(state)));
-    keep_out_of_service(&running.client, &before)
+    keep_out_of_service(&fresh.client, &before)
         .map_err(|e| format!("HAProxy was reloaded, but drained servers may be back in service ({e})"))?;
     shared.replace(running, fresh);
     Ok(())
@@ -105,6 +105,8 @@ fn keep_out_of_service(client: &Client, before: &BTreeMap<String, String>) -> Re
 pub fn replace_worker(setup: &Setup, running: &Running) -> Result<Running, String> {
     let old = settled_worker(running);
     let listener = StatsListener::find(old, running.client.path());
+    let moved = running.with_moved_socket(setup);
+    let running = moved.as_ref().unwrap_or(running);
     reload(&running.master)?;
     let (worker, release) = wait_for_new_worker(setup, running, old)?;
     if let Some(listener) = listener {

@@ -2,6 +2,7 @@
 //! restart from a stop and a crash, and starts HAProxy again within a budget.
 
 use std::{
+    cell::LazyCell,
     collections::VecDeque,
     io,
     os::fd::AsFd as _,
@@ -311,12 +312,13 @@ impl Supervisor {
     /// is serving.
     fn track_worker(&self, before: &Running) -> bool {
         let mut timer = ResponseTimer::start(&before.master);
+        // This reads the files, for which a crash must not wait.
+        let moved = LazyCell::new(|| before.with_moved_socket(&self.setup));
         loop {
-            if let Ok((worker, release)) = query_worker(&before.client, &before.master) {
-                if worker.pid() != before.worker.pid() || release != before.release {
-                    info!(resource = self.setup.name, pid = worker.pid(), "new HAProxy worker started");
-                    self.shared.replace(before, before.with_worker(&self.setup, worker, release));
-                }
+            if self.follow_worker(before) {
+                return true;
+            }
+            if is_replaced(before) && moved.as_ref().is_some_and(|moved| self.follow_worker(moved)) {
                 return true;
             }
             if self.adopt_successor(before) {
@@ -328,6 +330,16 @@ impl Supervisor {
             }
             std::thread::sleep(NEW_WORKER_POLL_INTERVAL);
         }
+    }
+
+    /// Records the worker that responds on the stats socket. Returns whether there is one.
+    fn follow_worker(&self, before: &Running) -> bool {
+        let Ok((worker, release)) = query_worker(&before.client, &before.master) else { return false };
+        if worker.pid() != before.worker.pid() || release != before.release {
+            info!(resource = self.setup.name, pid = worker.pid(), "new HAProxy worker started");
+            self.shared.replace(before, before.with_worker(&self.setup, worker, release));
+        }
+        true
     }
 
     /// Reports an exit immediately, and then makes sure that no process of the instance remains.
