@@ -62,6 +62,7 @@ const PREFIXES: &[(Shard, &[&str])] = &[
             "migration::",
             "moves::systemd::",
             "pacemaker::",
+            "moves::balancers::files::",
             "moves::balancers::overload::",
             "moves::balancers::protocols::",
             "moves::balancers::restarts::",

@@ -8,6 +8,7 @@ use std::{
 use anyhow::{Context as _, Result, bail, ensure};
 
 use super::Change;
+use crate::{client::ClientError, exit::CliError};
 use baton_rollout::{
     bundle::{self, CHANGE_BYTES_MAX, FileEntry},
     certificates, install,
@@ -44,6 +45,18 @@ pub(super) fn add(change: &mut Change, arguments: &[String], store: &Store, forc
         unstored.push((version, contents));
     }
     unstored.iter().try_for_each(|(version, contents)| store.put_contents(version, contents))
+}
+
+/// Adds to a failed validation that it has not undone the edit of a rejected file.
+pub(super) fn mention_edits(mut error: CliError, arguments: &[String]) -> CliError {
+    if let CliError::Client(ClientError::Refused { code: Some(code), message, .. }) = &mut error
+        && code == "validation_failed"
+        && let Some(path) = arguments.iter().flat_map(absolute).find(|path| message.contains(&*path.to_string_lossy()))
+    {
+        let path = path.display();
+        *message += &format!("\nThis machine still has your edit of {path}. Correct it before its service restarts");
+    }
+    error
 }
 
 /// Resolves `..`, so that a file has one name in all revisions.

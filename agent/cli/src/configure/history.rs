@@ -11,6 +11,7 @@ use super::{
 };
 use crate::exit::{CliError, Exit};
 use baton_config as config;
+use baton_host::sanitize::mask_controls;
 use baton_protocol::entry::{Revision, RevisionEntry};
 use baton_rollout::{bundle::Bundle, diff, document};
 use baton_telemetry::timestamp::format_millis;
@@ -18,12 +19,13 @@ use baton_telemetry::timestamp::format_millis;
 pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
     let (history, mut out) = (session.history(), io::stdout().lock());
     let pending: Vec<String> = session.record.pending.iter().map(|id| session.name(*id)).collect();
+    let managed = managed_files(session);
     if as_json {
         let entry = |it: &Revision| json!({ "revision": it.number, "time": it.time, "author": it.author, "description": it.description, "trial_ends": it.trial_ends });
         writeln!(
             out,
             "{:#}",
-            json!({ "revisions": history.iter().map(entry).collect::<Vec<Value>>(), "pending": pending })
+            json!({ "revisions": history.iter().map(entry).collect::<Vec<Value>>(), "pending": pending, "managed_files": managed })
         )?;
         return Ok(Exit::Success);
     }
@@ -39,7 +41,18 @@ pub(super) fn list(session: &Session, as_json: bool) -> Result<Exit, CliError> {
     if !pending.is_empty() {
         writeln!(out, "the newest revision is not installed on {} yet", pending.join(", "))?;
     }
+    if let Some(paths) = managed.filter(|paths| !paths.is_empty()) {
+        writeln!(out, "\nManaged files:")?;
+        paths.iter().try_for_each(|path| writeln!(out, "  {}", mask_controls(path)))?;
+    }
     Ok(Exit::Success)
+}
+
+/// Returns `None` if no running member has the newest revision.
+fn managed_files(session: &Session) -> Option<Vec<String>> {
+    let Some(newest) = session.history().last() else { return Some(Vec::new()) };
+    let state = session.state_after(newest.number).ok()?;
+    Some(state.files.keys().filter(|path| state.managed(path).is_some()).map(|it| it.display().to_string()).collect())
 }
 
 fn find(session: &Session, number: Option<u64>) -> Result<Revision, CliError> {

@@ -48,7 +48,7 @@ pub(super) enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// List the revisions that were applied
+    /// List the revisions that were applied, and the managed files
     History {
         /// Print JSON
         #[arg(long)]
@@ -106,7 +106,7 @@ pub(super) fn run(
             change.forget = args.forget.iter().map(files::absolute).collect::<Result<_, _>>()?;
             files::add(&mut change, &args.files, &session.record.store, args.options.force)
                 .map_err(|error| CliError::Usage(format!("{error:#}")))?;
-            apply(&mut session, change, &args.options)
+            apply(&mut session, change, &args.options).map_err(|error| files::mention_edits(error, &args.files))
         }
         Command::Edit { message, options } => edit::run(&mut session()?, message, options),
         Command::History { json } => history::list(&session()?, *json),

@@ -2,6 +2,7 @@
 //! nginx responds with the node's name.
 
 mod changes;
+mod files;
 mod overload;
 mod protocols;
 mod readiness;
