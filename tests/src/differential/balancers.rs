@@ -283,7 +283,8 @@ impl Balancers {
 
     /// Returns the end of the journals.
     pub fn journals(&self, since: Duration) -> String {
-        let script = format!("journalctl --no-pager -o short-precise --since -{}s | tail -n 150", since.as_secs() + 2);
+        let journal = format!("journalctl --no-pager -o short-precise --since -{}s", since.as_secs() + 2);
+        let script = format!("{journal} | grep -v 'unmet condition' | tail -n 600");
         self.running().into_iter().filter_map(|member| self.run(member, &script).ok()).collect()
     }
 
