@@ -170,6 +170,20 @@ fn vips_survive_networkd() -> Result<()> {
     cluster.switch_and_fail_over()
 }
 
+#[test]
+fn a_backplane_address_that_was_missing_for_a_moment_refuses_no_move() -> Result<()> {
+    let cluster = Cluster::create(BootedSite::with_arbiter("readded")?)?;
+    // The dry run looks for a transparent proxy at once.
+    cluster.site.run(
+        "lb1",
+        "ip route add 192.0.2.0/25 dev front0
+         ip address delete 192.0.2.11/24 dev front0
+         baton move web lb2 --dry-run || true
+         ip address add 192.0.2.11/24 dev front0",
+    )?;
+    cluster.switch_and_fail_over()
+}
+
 // Support: hosts, real: DHCP with systemd-networkd and dnsmasq
 // Tested: A renewal on the owner, switchover and failover, with reserved addresses.
 #[test]

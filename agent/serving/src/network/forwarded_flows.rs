@@ -179,8 +179,10 @@ fn routers(config: &Config, groups: &[&Group]) -> Result<Routers, NetlinkError> 
     };
     let (mut forwarded, mut proxied) = (BTreeSet::new(), BTreeSet::new());
     if may_proxy() {
-        let own: BTreeSet<IpAddr> =
+        let mut own: BTreeSet<IpAddr> =
             address::list(&mut RequestSocket::open()?, 0)?.iter().map(|found| found.ip).collect();
+        // The agent's own connections bind freely, and a network manager may have removed their address for a moment.
+        own.extend(config.me().into_iter().flat_map(|me| &me.links).map(|link| link.address));
         TcpSockets::open()?.for_each_transparent(|local, remote| {
             // An address may also be local because of a route, as 127.0.0.2 is.
             if !own.contains(&local.ip()) && interface(local.ip()) != Some(LOOPBACK) {
