@@ -156,12 +156,29 @@ fn reset(site: &mut Site, node: &str) -> Result<()> {
     site.run(node, script).map(drop)
 }
 
+/// Waits until both nodes have done all steps of one attempt, and returns its target.
+fn await_outcome(site: &Site) -> Result<Value> {
+    baton_lab::wait::until(TIMEOUT, "the end of the cutover or of its undoing", || {
+        let (first, second) = (progress(site, "lb1")?, progress(site, "lb2")?);
+        Ok(first["attempt"]["target"] == second["attempt"]["target"]
+            && first["steps_done"] == STEPS
+            && second["steps_done"] == STEPS)
+    })?;
+    Ok(progress(site, "lb1")?["attempt"]["target"].clone())
+}
+
 #[test]
-fn a_node_that_reboots_in_the_middle_restores_keepalived() -> Result<()> {
+fn a_node_that_reboots_in_the_middle_leaves_one_daemon_in_charge() -> Result<()> {
     let mut site = Site::in_trial("reboot", "")?;
     for (node, steps) in [("lb2", 3), ("lb1", 3), ("lb1", 4)] {
         begin_cutover(&site, node, steps)?;
         reset(&mut site, node)?;
+        // A step takes milliseconds. If the power has gone after a later one, the agents may finish the cutover.
+        if await_outcome(&site).with_context(|| site.journals())? == "baton" {
+            site.await_status("Health: OK")?;
+            site.run_on_nodes("! systemctl is-active keepalived")?;
+            site.run("lb1", "baton move web lb1; baton cutover --rollback --yes")?;
+        }
         await_keepalived(&site).with_context(|| format!("{node} rebooted after {steps} steps"))?;
         site.await_output("lb2", &format!("ip address show to {VIP} | wc -l"), "0")?;
     }
