@@ -4,6 +4,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    os::unix::fs::PermissionsExt as _,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::SeqCst},
@@ -135,6 +136,29 @@ fn controller_that_ignores_power_off_falls_back_to_the_next_level() -> Result<()
     let both = site.devices(&[first, "level = 2"])?;
     let fenced = site.off(&both)?.context("the second level failed")?;
     ensure!(fenced.devices == ["ipmi-1"] && !site.bmcs[1].has_power()?, "{fenced:?}");
+    Ok(())
+}
+
+/// A fence agent whose first power-off is undone at once, as by an operator's reboot.
+const REBOOTED_ONCE: &str = r#"#!/bin/sh
+[ $# = 0 ] || exec fence_ipmilan "$@"
+input=$(cat)
+echo "$input" | fence_ipmilan || exit
+case $input in action=off*) ! mkdir "$0.done" || echo "$input" | sed 1s/off/on/ | fence_ipmilan;; esac
+"#;
+
+#[test]
+fn a_node_that_is_powered_on_during_its_fence_is_powered_off_again() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let site = Site::new("fence-undone", 1)?;
+    let (bmc, agent) = (&site.bmcs[0], site.lab.dir().path().join("rebooted-once"));
+    fs::write(&agent, REBOOTED_ONCE)?;
+    fs::set_permissions(&agent, fs::Permissions::from_mode(0o755))?;
+    let keys = bmc.fence_device_config(&site.lab.dir().path().join("password"));
+    let keys = keys.replace("fence_ipmilan", &agent.to_string_lossy());
+    let section = format!("[[fence_device]]\nname = \"ipmi\"\nnodes = [\"lb1\"]\n{keys}retries = 0\n");
+    site.off(&Devices::new(&site.config_with(&section)?))?.context("the power-off failed")?;
+    ensure!(!bmc.has_power()? && bmc.power_off_count() == 2, "{} power-offs", bmc.power_off_count());
     Ok(())
 }
 

@@ -15,6 +15,8 @@ use baton_types::ids::VoterId;
 
 /// The interval between status queries while waiting for an outlet to change state.
 const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the status may contradict a successful power-off before the power-off is repeated.
+const REPEAT_OFF_AFTER: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// A fence device. Operations are serialized, because many devices accept only one session at a
@@ -60,6 +62,36 @@ fn no_response(device: &FenceDevice) -> AgentError {
         format!("no response within {:?}", device.timeout()),
         "check that the device is reachable from this node, or increase its `timeout`",
     )
+}
+
+fn not_switched(outlet: Outlet<'_>, wanted: Power) -> AgentError {
+    let plug = outlet.plug.map(|plug| format!(" of plug {plug}")).unwrap_or_default();
+    let (requested, actual) = if wanted == Power::Off { ("off", "on") } else { ("on", "off") };
+    AgentError::new(
+        format!("the device reported a successful power-{requested}, but the status{plug} is still {actual}"),
+        "check the machine; the device may control a different machine, or may keep this one on",
+    )
+}
+
+async fn request(spec: &FenceDevice, outlets: &[Outlet<'_>], wanted: Power) -> Result<(), AgentError> {
+    for outlet in outlets {
+        agent::set_power(spec, *outlet, wanted).await?;
+    }
+    Ok(())
+}
+
+/// Returns the first outlet whose status is not `wanted`.
+async fn first_differing<'a>(
+    spec: &FenceDevice,
+    outlets: &[Outlet<'a>],
+    wanted: Power,
+) -> Result<Option<Outlet<'a>>, AgentError> {
+    for outlet in outlets {
+        if agent::status(spec, *outlet).await? != wanted {
+            return Ok(Some(*outlet));
+        }
+    }
+    Ok(None)
 }
 
 impl Device {
@@ -154,21 +186,17 @@ impl Device {
         let all = async {
             let _session = self.session.lock().await;
             timeout_error = no_response(&spec);
-            for outlet in self.outlets(node, name) {
-                agent::set_power(&spec, outlet, wanted).await?;
-            }
-            let verify_started = Instant::now();
-            for outlet in self.outlets(node, name) {
-                while agent::status(&spec, outlet).await? != wanted {
-                    let plug = outlet.plug.map(|plug| format!(" of plug {plug}")).unwrap_or_default();
-                    let (requested, actual) = if wanted == Power::Off { ("off", "on") } else { ("on", "off") };
-                    timeout_error = AgentError::new(
-                        format!(
-                            "the device reported a successful power-{requested}, but the status{plug} is still {actual}"
-                        ),
-                        "check the machine; the device may control a different machine, or may keep this one on",
-                    );
-                    sleep(STATUS_POLL_INTERVAL).await;
+            let outlets = self.outlets(node, name);
+            request(&spec, &outlets, wanted).await?;
+            let mut verify_started = Instant::now();
+            while let Some(outlet) = first_differing(&spec, &outlets, wanted).await? {
+                timeout_error = not_switched(outlet, wanted);
+                sleep(STATUS_POLL_INTERVAL).await;
+                // An operator or the device may have restored the power between two queries. A
+                // device that is merely slow may refuse the repetition, so only its status counts.
+                if wanted == Power::Off && verify_started.elapsed() >= REPEAT_OFF_AFTER {
+                    request(&spec, &outlets, wanted).await.ok();
+                    verify_started = Instant::now();
                 }
             }
             Ok(verify_started)
