@@ -113,21 +113,14 @@ fn fence_commands_query_and_change_the_power_state() {
 }
 
 #[test]
-fn a_reboot_keeps_the_partner_off_until_the_device_has_confirmed_it() {
-    let copy_marker = r#"off) cp "$(dirname "$0")/data/kept-off-"* "$off.marked"; "#;
-    let (dir, file) = fixture(&AGENT.replace("off) ", copy_marker));
-    let arbiter = "[[voter]]\nid = 3\nname = \"arb\"\nrole = \"arbiter\"\nbackplane = [\"198.51.100.3\"]\n";
-    let text = fs::read_to_string(&file).unwrap().replace(arbiter, "").replace("{ lb2", "{ lb1 = \"1\", lb2");
-    fs::write(&file, text.replace("[cluster]", "[cluster]\ntwo_nodes = true")).unwrap();
-
-    // A node that reboots itself relies on its partner to power it on.
-    for (node, is_marked) in [("lb1", false), ("lb2", true)] {
-        let result = fence(&file, &["reboot", node, "--force", "--yes"]);
-        assert_eq!(result.0, Some(0), "{}", result.1);
-        assert_eq!(dir.path().join("off.marked").exists(), is_marked, "{node}");
-        assert!(!dir.path().join("off").exists());
-    }
-    assert_eq!(fs::read_dir(dir.path().join("data")).unwrap().count(), 0, "the marker was not removed");
+fn a_reboot_postpones_the_automatic_power_on_and_never_keeps_a_node_off() {
+    let observe = r#"off) d=$(dirname "$0")/data; flock -n "$d/reboot-2.lock" true || ls "$d" >"$off.seen"; "#;
+    let (dir, file) = fixture(&AGENT.replace("off) ", observe));
+    let result = fence(&file, &["reboot", "lb2", "--force", "--yes"]);
+    assert_eq!(result.0, Some(0), "{}", result.1);
+    // Other members would copy a marker, and keep the node off after a later fence.
+    assert_eq!(fs::read_to_string(dir.path().join("off.seen")).unwrap(), "reboot-2.lock\n");
+    assert!(!dir.path().join("off").exists());
 }
 
 /// A fence agent that works in a child process with its own session, as agents that drive a

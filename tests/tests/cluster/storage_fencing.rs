@@ -196,9 +196,9 @@ fn a_forced_reboot_of_the_owner_does_not_race_with_the_automatic_power_on() -> R
     let (scene, owner, bmcs) = cluster_with_fence_devices("fence-reboot", "20s")?;
     let names: Vec<String> = [owner, 1 - owner].map(|node| scene.lab.nodes[node].name.clone()).into();
     Baton::command(&scene.lab, &scene.lab.nodes[1 - owner], &["fence", "reboot", "--force", "--yes", &names[0]])?;
-    ensure!(bmcs[owner].has_power()? && bmcs[1 - owner].has_power()?, "a node has no power after the reboot");
     wait_until_serving(&scene, 1 - owner)?;
     wait::until(TIMEOUT, "the new owner to write", || Ok(writers(&scene)?.len() > 1))?;
     baton_lab::ensure_safe!(writers(&scene)? == names, "both have written: {:?}", writers(&scene)?);
-    Ok(())
+    // The new owner's fence may have powered the node off once more.
+    wait::until(TIMEOUT, "both nodes to have power", || Ok(bmcs[0].has_power()? && bmcs[1].has_power()?))
 }

@@ -13,7 +13,7 @@ use crate::{
 use baton_api::protocol::Request;
 use baton_api::status::StatusReport;
 use baton_config::Config;
-use baton_resources::fencing::device::{DeviceError, Devices, KeptOff};
+use baton_resources::fencing::device::{DeviceError, Devices, KeptOff, PendingPowerOn};
 
 /// Arguments of `baton fence off`, `on` and `reboot`.
 #[derive(Debug, clap::Args)]
@@ -79,31 +79,23 @@ pub(super) fn run(
     };
     // The marker comes first, because another node may fence this one as soon as its heartbeats
     // stop.
-    let needs_marker = match action {
-        PowerAction::Off => true,
-        // A member that also fences the node would power it on before this command has seen it off.
-        PowerAction::Reboot => target.id != config.this.id,
-        PowerAction::On => false,
-    };
-    let _in_progress = if needs_marker {
+    let _in_progress = if action == PowerAction::Off {
         Some(kept_off.add(target.id).map_err(unrecorded)?)
     } else {
         kept_off.remove(target.id).map_err(unrecorded)?;
         None
     };
     if let Some(client) = agent.as_mut()
-        && needs_marker
+        && action == PowerAction::Off
         && let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() })
     {
         eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
     }
     let devices = devices.checked_against(super::devices::heartbeats(agent));
     if action != PowerAction::On {
-        let result = block_on(devices.off(target.id))?;
-        if needs_marker && action == PowerAction::Reboot {
-            kept_off.remove(target.id).map_err(unrecorded)?;
-        }
-        let fenced = result.map_err(failed)?;
+        // If the agent also fences the node, it would power it on before this command has seen it off.
+        let _postponed = PendingPowerOn::new(&config).postpone(target.id).map_err(unrecorded)?;
+        let fenced = block_on(devices.off(target.id))?.map_err(failed)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());
         writeln!(io::stdout().lock(), "{} was powered off by {by} in {seconds:.1} s", args.node)?;
     }
