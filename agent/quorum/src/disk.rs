@@ -88,8 +88,7 @@ impl DiskHealth {
     /// Records the result of a write that can be retried. Returns whether it failed because the
     /// disk is full.
     pub(super) fn record_if_full(&self, what: &str, failure: Option<&io::Error>) -> bool {
-        let full = |e: &io::Error| matches!(e.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
-        let wait = failure.filter(|error| full(error));
+        let wait = failure.filter(|error| is_disk_full(error));
         let mut known = lock(&self.full);
         if let Some(error) = wait
             && known.is_none()
@@ -128,6 +127,10 @@ impl DiskHealth {
         let full = lock(&self.full).clone()?;
         Some(format!("{full}; free disk space soon, because the agent exits when its existing Raft log files are full"))
     }
+}
+
+pub(crate) fn is_disk_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 #[cfg(test)]

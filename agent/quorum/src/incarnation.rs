@@ -2,9 +2,11 @@
 
 use std::{
     fs, io,
+    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
+use crate::disk::is_disk_full;
 use baton_host::files::{AtomicFile, create_private_dir};
 use baton_types::ids::Incarnation;
 
@@ -57,8 +59,22 @@ pub fn advance(dir: &Path) -> Result<Incarnation, IncarnationError> {
         return Err(IncarnationError::Exhausted);
     }
     let next = last + 1;
-    AtomicFile::durable(&path).write(format!("{next}\n")).map_err(io)?;
+    let text = format!("{next}\n");
+    match AtomicFile::durable(&path).write(&text) {
+        Err(error) if last > 0 && is_disk_full(&error) => overwrite(&path, &text),
+        written => written,
+    }
+    .map_err(io)?;
     Ok(next)
+}
+
+/// Replaces the number without allocating a block. A disk writes one sector whole or not at all. The
+/// number grows by at most one digit, so it is complete even if a power loss keeps the old length.
+fn overwrite(path: &Path, text: &str) -> io::Result<()> {
+    let file = fs::File::options().write(true).open(path)?;
+    file.write_all_at(text.as_bytes(), 0)?;
+    file.set_len(text.len() as u64)?;
+    file.sync_all()
 }
 
 /// Resets the counter after a start was refused because the directory is empty and the peers know

@@ -129,13 +129,12 @@ fn a_leader_whose_disk_hangs_is_replaced_and_groups_can_move() -> Result<()> {
 }
 
 #[test]
-fn full_disks_allow_failover_and_a_start_reports_the_error() -> Result<()> {
+fn full_disks_allow_a_failover_and_a_start() -> Result<()> {
     let _lock = Exclusive::take()?;
     let (mut scene, _disks) = scene("disk-full")?;
     let before = scene.wait_until_steady(TIMEOUT)?;
     let machines: Vec<Machine> = scene.lab.voters().cloned().collect();
-    let fillers: Vec<PathBuf> =
-        machines.iter().map(|m| fill(&Baton::data_dir(&scene.lab, m))).collect::<Result<_>>()?;
+    machines.iter().try_for_each(|m| fill(&Baton::data_dir(&scene.lab, m)).map(drop))?;
 
     // The failover works because log segments are preallocated.
     scene.lab.network_faults().cut_off(&machines[before].name, &scene.lab.networks())?;
@@ -145,22 +144,14 @@ fn full_disks_allow_failover_and_a_start_reports_the_error() -> Result<()> {
 
     // A starting agent must persist its new incarnation.
     let (standby, dir) = (before, Baton::data_dir(&scene.lab, &machines[before]));
-    let incarnation = fs::read_to_string(dir.join("incarnation"))?;
+    let incarnation = || anyhow::Ok(fs::read_to_string(dir.join("incarnation"))?.trim().parse::<u64>()?);
+    let last = incarnation()?;
     scene.system.kill(standby)?;
     // The agent's end has freed the block with which it measures its disk.
     disk::fill(&dir)?;
     scene.system.start(&scene.lab)?;
-    wait::until(TIMEOUT, "the new agent to exit", || {
-        Ok(!scene.system.process(standby).context("the agent was not started")?.is_running())
-    })?;
-    let output = scene.system.process(standby).context("the agent was not started")?.output();
-    ensure!(output.contains("incarnation") && output.contains("No space left on device"), "{output}");
-    ensure!(fs::read_to_string(dir.join("incarnation"))? == incarnation, "the incarnation file was changed");
-    wait_until_serving(&scene, owner)?;
-
-    fillers.iter().try_for_each(fs::remove_file)?;
-    scene.system.start(&scene.lab)?;
-    ensure!(scene.wait_until_steady(TIMEOUT)? == owner);
+    ensure!(scene.wait_until_steady(TIMEOUT).with_context(|| scene.system.logs())? == owner);
+    ensure!(incarnation()? == last + 1, "the incarnation is {} after {last}", incarnation()?);
     fail_over(&mut scene, Fault::CutOff)?;
     Ok(())
 }
