@@ -1,10 +1,11 @@
 //! Checks that Baton could adopt or start the HAProxy of a group on this machine.
 
-use std::fs;
+use std::{fs, net::IpAddr};
 
 use super::{Setup, check, launch, outdated, runtime::Client, unit};
 use baton_config::{Config, Group, ManagedBy};
 use baton_host::process::Process;
+use baton_netlink::sysctl;
 
 /// Describes everything that would keep the group's HAProxy from serving here.
 pub fn problems(config: &Config, group: &Group) -> Vec<String> {
@@ -54,11 +55,17 @@ fn bind_advice(setup: &Setup, group: &Group) -> Option<String> {
     let ManagedBy::Systemd(name) = &setup.spec.managed else { return None };
     unit::main_process(name).err()?;
     let text = fs::read_to_string(&setup.config).ok()?;
-    let binds: Vec<&str> = text.lines().filter(|line| line.trim_start().starts_with("bind")).collect();
-    let vip = group.vips.iter().find(|vip| binds.iter().any(|line| line.contains(&vip.address.to_string())))?.address;
+    let vip = group.vips.iter().map(|vip| vip.address).find(|vip| binds(&text, *vip))?;
     let family = if vip.is_ipv4() { "ipv4" } else { "ipv6" };
-    let is_allowed = fs::read_to_string(format!("/proc/sys/net/{family}/ip_nonlocal_bind")).ok()?.trim() != "0";
+    let is_allowed = sysctl::read(&format!("{family}/ip_nonlocal_bind")).ok()? != 0;
     (!is_allowed).then(|| format!(". To let HAProxy bind {vip}, first run `sysctl net.{family}.ip_nonlocal_bind=1`"))
+}
+
+/// Returns whether a `bind` line names the address, as in `bind :80,ipv6@[2001:db8::1]:443`.
+fn binds(text: &str, address: IpAddr) -> bool {
+    let lists = text.lines().filter_map(|line| line.trim_start().strip_prefix("bind")?.split_whitespace().next());
+    let hosts = lists.flat_map(|list| list.split(',')).filter_map(|item| item.rsplit('@').next()?.rsplit_once(':'));
+    hosts.filter_map(|(host, _)| host.trim_matches(['[', ']']).parse().ok()).any(|host: IpAddr| host == address)
 }
 
 /// Returns an HAProxy in this network namespace that was started with the configured file.
@@ -68,4 +75,16 @@ pub(super) fn running_with_file(setup: &Setup) -> Option<Process> {
         let arguments = fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).unwrap_or_default();
         outdated::loads(process, &setup.config) == Some(true) && !arguments.split('\0').any(|word| word == "-c")
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::binds;
+
+    #[test]
+    fn only_a_whole_address_on_a_bind_line_counts() {
+        let text = "  bind :81,192.0.2.10:80\n\tbind ipv6@[2001:db8::1]:443 ssl\n  server a 192.0.2.7:80\n";
+        let found = ["192.0.2.10", "2001:db8::1", "192.0.2.1", "192.0.2.7"].map(|a| binds(text, a.parse().unwrap()));
+        assert_eq!(found, [true, true, false, false]);
+    }
 }
