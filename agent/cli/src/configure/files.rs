@@ -49,9 +49,11 @@ pub(super) fn add(change: &mut Change, arguments: &[String], store: &Store, forc
 
 /// Adds to a failed validation that it has not undone the edit of a rejected file.
 pub(super) fn mention_edits(mut error: CliError, arguments: &[String]) -> CliError {
+    // PATH=SOURCE names a draft, and leaves the file itself unchanged.
+    let mut edited = arguments.iter().filter(|argument| !argument.contains('=')).flat_map(absolute);
     if let CliError::Client(ClientError::Refused { code: Some(code), message, .. }) = &mut error
         && code == "validation_failed"
-        && let Some(path) = arguments.iter().flat_map(absolute).find(|path| message.contains(&*path.to_string_lossy()))
+        && let Some(path) = edited.find(|path| message.contains(&*path.to_string_lossy()))
     {
         let path = path.display();
         *message += &format!("\nThis machine still has your edit of {path}. Correct it before its service restarts");
