@@ -24,6 +24,10 @@ pub(super) fn progress(group: &GroupStatus) -> Option<String> {
     let name = &group.name;
     let resources = group.runs.iter().flat_map(|r| r.run.resources.iter().map(move |resource| (&r.node, resource)));
     let lines = resources.filter_map(|(node, r)| match r.state {
+        // Both nodes ran it during the drain, and a load balancer also keeps running afterward.
+        RunState::Stopping if is_up(group) && group.owner.as_ref() != Some(node) => {
+            Some(format!("releasing {name}/{} on {node}", r.name))
+        }
         RunState::Starting | RunState::Stopping => Some(format!("{} {name}/{} on {node}", r.state.as_str(), r.name)),
         RunState::Failed => Some(format!(
             "{name}/{} failed on {node}: {}",

@@ -146,6 +146,21 @@ fn move_picks_the_highest_score_without_a_valid_configuration() {
 }
 
 #[test]
+fn the_old_owner_releases_a_group_that_already_runs_on_the_new_one() {
+    let progress = |epoch_on_owner: Value| {
+        let mut group = status()["groups"][0].clone();
+        let haproxy = json!({"name": "haproxy", "kind": "haproxy", "state": "stopping", "since": 0, "failures": 0});
+        group["runs"] = json!([
+            {"node": "lb1", "epoch": epoch_on_owner, "resources": []},
+            {"node": "lb2", "resources": [haproxy]},
+        ]);
+        crate::group_progress::progress(&serde_json::from_value(group).unwrap()).unwrap()
+    };
+    assert_eq!(progress(json!(1)), "releasing web/haproxy on lb2");
+    assert_eq!(progress(json!(null)), "stopping web/haproxy on lb2");
+}
+
+#[test]
 fn move_follows_a_move_in_progress() {
     let mut status = status();
     status["groups"][0]["moving_to"] = json!("lb2");
