@@ -110,7 +110,8 @@ impl Component for Scores {
         };
         match event {
             Event::WeightedCheck(result) if is_configured(&(result.group.clone(), result.name.clone())) => {
-                self.record(result.clone());
+                let may_be_overloaded = !self.overloaded.is_empty() || context.snapshot.admits_clients();
+                self.record(CheckResult { is_overload: result.is_overload && may_be_overloaded, ..result.clone() });
                 self.publish(&result.group, context);
             }
             Event::NetworkChanged => self.own_addresses.mark_changed(),
@@ -123,6 +124,7 @@ impl Component for Scores {
                     .map(|(group, _)| group);
                 let affected: Vec<GroupId> = affected.chain(self.own_addresses.affected_groups()).cloned().collect();
                 self.failing.retain(|check, _| is_configured(check));
+                self.overloaded.retain(is_configured);
                 self.flapping.retain(|check, _| is_configured(check));
                 self.adjustments.retain(|check, _| is_configured(check));
                 // A reload confirms that a missing address is intended.

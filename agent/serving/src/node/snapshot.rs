@@ -179,6 +179,12 @@ impl Snapshot {
         matches!(self.gate(group), GateRole::Owner { .. }) && self.holds_lease() && !self.config().is_trial()
     }
 
+    /// Whether new clients can arrive here, or could if this were no trial. An overload cannot begin otherwise.
+    /// The check of a node that is cut off times out too, and its old connections look alive.
+    pub fn admits_clients(&self) -> bool {
+        self.holds_lease() && self.datapath.gates.values().any(|gate| matches!(gate, GateRole::Owner { .. }))
+    }
+
     /// Returns why this node may not get a group.
     pub fn own_obstacles(&self, group: &GroupId) -> Vec<Ineligibility> {
         let mut nodes = self.core.explain(group).into_iter().flat_map(|explanation| explanation.candidates);

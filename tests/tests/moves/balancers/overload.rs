@@ -88,3 +88,20 @@ fn a_service_that_answers_with_errors_is_not_overloaded() -> Result<()> {
     ensure!(error.kind() == std::io::ErrorKind::ConnectionReset, "{error}");
     Ok(())
 }
+
+#[test]
+fn an_overload_does_not_begin_on_a_node_that_gets_no_new_clients() -> Result<()> {
+    let check = "[[group.resource]]\nname = 'page'\nkind = 'check'\nscope = 'node'\n\
+                 command = ['/bin/sh', '-c', '! test -e /run/slow || sleep 9']\n";
+    let pair = small_haproxy("not-full", "--haproxy", check)?;
+    let mut open = pair.connect("lb1")?;
+    open.write_all(b"GET / HTTP/1.1\r\n")?;
+    pair.run("lb1", "baton move web lb2 --no-wait")?;
+    pair.await_service("lb2")?;
+    pair.run("lb1", "touch /run/slow")?;
+    pair.await_output("lb1", "baton status --json | grep -o 'failed 3 times'", "failed 3 times")?;
+    // The memory of an overload would keep the group on lb2 during a real one.
+    let status = pair.run("lb1", "baton status --json || true")?;
+    ensure!(!status.contains("service_overloaded"), "{status}");
+    finish(&open, "lb1")
+}
