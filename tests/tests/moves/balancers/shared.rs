@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use baton_lab::booted_site::client::request;
 
-use super::Balancers;
+use super::{Balancers, CFG};
 
 const SECOND_VIP: &str = "192.0.2.20";
 
@@ -27,6 +27,11 @@ fn active_active_groups_share_one_supervisor_and_one_reload() -> Result<()> {
     let before = reloads()?;
     pair.run("lb1", "echo /new >/run/new; baton config apply --yes --file /var/lib/haproxy/blocked.acl=/run/new")?;
     ensure!(pair.https("/new")?.ends_with("403") && reloads()? == before + 1);
+
+    pair.run("lb1", &format!("echo '# edited' >>{CFG}"))?;
+    pair.await_status("has changed since HAProxy loaded it")?;
+    let status = pair.run("lb1", "sleep 1; baton status || true")?;
+    ensure!(status.matches("haproxy.cfg on lb1 has changed since").count() == 1, "{status}");
 
     pair.run("lb1", &format!("kill -KILL {}", pair.worker("lb1")?))?;
     pair.await_service_at(SECOND_VIP, "lb2")?;

@@ -120,7 +120,8 @@ impl Observer {
         } else {
             None
         };
-        let warning = self.warning(running, liveness);
+        // One group reports what concerns the instance, so that the status shows it once.
+        let mut warning = self.warning(running, liveness);
         for user in self.shared.users.all() {
             if let Some(proxies) = &self.proxies {
                 let before = user.findings();
@@ -132,7 +133,7 @@ impl Observer {
                     clock::now(),
                 ));
             }
-            user.set_warning(warning.clone().or_else(|| self.peers_warning(&user.setup)));
+            user.set_warning(warning.take().or_else(|| self.peers_warning(&user.setup)));
         }
         liveness
     }
