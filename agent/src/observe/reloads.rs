@@ -13,9 +13,11 @@ use baton_serving::{
 };
 
 /// A reload that takes longer is reported like any other delay.
-pub const RELOAD_TIME: Nanos = 4_000 * MILLISECOND;
+const RELOAD_TIME: Nanos = 4_000 * MILLISECOND;
 /// A new agent is ready before it has examined its resources, and its first reports are incomplete.
 const EXAMINATION_TIME: Nanos = 500 * MILLISECOND;
+/// How long after a reload the new agent may still be finding its groups running.
+const ADOPTION_TIME: Nanos = 2_000 * MILLISECOND;
 
 /// What one snapshot shows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,11 +63,19 @@ impl Phase {
 }
 
 #[derive(Debug, Default)]
-pub struct Reloads(BTreeMap<VoterId, Phase>);
+pub struct Reloads {
+    phases: BTreeMap<VoterId, Phase>,
+    last_seen: BTreeMap<VoterId, Nanos>,
+}
 
 impl Reloads {
     pub fn is_reloading(&self, member: VoterId, now: Nanos) -> bool {
-        self.0.get(&member).is_some_and(|phase| phase.is_reloading(now))
+        self.phases.get(&member).is_some_and(|phase| phase.is_reloading(now))
+    }
+
+    /// Whether a member may not know yet that its groups are running.
+    pub fn may_be_adopting(&self, member: VoterId, now: Nanos) -> bool {
+        self.last_seen.get(&member).is_some_and(|seen| now < seen + ADOPTION_TIME) || self.is_reloading(member, now)
     }
 }
 
@@ -76,8 +86,12 @@ impl Component for Reloads {
             // A new agent has yet to get the reports of the others.
             let is_starting = *member == snapshot.me() && !snapshot.datapath.was_reloaded;
             let first = if is_starting { Phase::Away } else { Phase::Ready };
-            let phase = self.0.entry(*member).or_insert(first);
+            let has_just_reloaded = *member == snapshot.me() && !is_starting && !self.phases.contains_key(member);
+            let phase = self.phases.entry(*member).or_insert(first);
             *phase = phase.after(sight(snapshot, *member), context.now);
+            if phase.is_reloading(context.now) || has_just_reloaded {
+                self.last_seen.insert(*member, context.now);
+            }
         }
     }
 }
@@ -119,5 +133,14 @@ mod tests {
         assert!(!is_reloading(&[Between]), "it is starting");
         assert!(!is_reloading(&[Ready, Between, Absent, Between]), "it has restarted");
         assert!(!is_reloading(&[Ready, Between, Between, Between, Between, Between]), "it is stuck");
+    }
+
+    #[test]
+    fn only_a_member_that_has_just_reloaded_may_be_adopting_its_groups() {
+        let (reloaded, other) = (VoterId(1), VoterId(2));
+        let reloads = Reloads { last_seen: [(reloaded, 0)].into(), ..Reloads::default() };
+        assert!(reloads.may_be_adopting(reloaded, ADOPTION_TIME - 1));
+        assert!(!reloads.may_be_adopting(reloaded, ADOPTION_TIME));
+        assert!(!reloads.may_be_adopting(other, 1));
     }
 }

@@ -9,9 +9,7 @@ use tokio::{
 };
 use tracing::error;
 
-use super::{
-    alerts, event_exchange::EventExchange, first_packet, metrics, observers::Observers, reloads::RELOAD_TIME, status,
-};
+use super::{alerts, event_exchange::EventExchange, first_packet, metrics, observers::Observers, status};
 use crate::{
     migration::Migration,
     reports::{Reports, Response},
@@ -39,8 +37,11 @@ const READERS_MAX: usize = 1_024;
 const BUILD_INTERVAL: Duration = Duration::from_millis(20);
 /// How soon the observers see a change that is not news.
 const IDLE_INTERVAL: Duration = Duration::from_secs(4);
-/// How long a status waits for an election, or for the adoption of this node's groups after a reload.
-const SETTLING_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a status waits for an election.
+const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long it waits for an owner to adopt its groups after a reload. A reader may have to wait for two builds, and
+/// gives up after 3 s.
+const ADOPTION_TIMEOUT: Duration = Duration::from_millis(1_400);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -191,18 +192,19 @@ impl Reporter {
     /// Returns the present facts, once what takes only a moment is over. That is an election, or the time that a
     /// reloaded agent needs to find its groups running.
     async fn settled_facts(&mut self) -> Option<Arc<Facts>> {
-        let deadline = Instant::now() + SETTLING_TIMEOUT;
+        let began = Instant::now();
         loop {
             in_time(self.node.snapshot()).await.ok()?;
             let facts = self.catch_up()?;
             let snapshot = &facts.snapshot;
-            let is_adopting = snapshot.core.settings().adopted.iter().any(|(group, (epoch, _))| {
-                snapshot.owned_epoch(group) == Some(*epoch) && facts.group(group).state == Service::Starting
+            let is_adopting = snapshot.core.state().groups.iter().any(|(id, group)| {
+                matches!(facts.group(id).state, Service::Starting | Service::Unknown)
+                    && group.owner.is_some_and(|owner| self.observers.reloads.may_be_adopting(owner, snapshot.now()))
             });
-            let is_new = snapshot.now() < snapshot.datapath.started + RELOAD_TIME;
             let quorum = snapshot.core.quorum();
             let is_electing = quorum.has_majority() && !quorum.is_held();
-            if !(is_electing || (is_adopting && is_new)) || Instant::now() >= deadline {
+            let waited = began.elapsed();
+            if !((is_electing && waited < ELECTION_TIMEOUT) || (is_adopting && waited < ADOPTION_TIMEOUT)) {
                 return Some(facts);
             }
             sleep_until(Instant::now() + BUILD_INTERVAL).await;
