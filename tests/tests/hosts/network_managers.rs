@@ -13,7 +13,10 @@ use baton_lab::{
 use self::Object::{Route, Rule, Vip};
 use crate::{CACHE, PAGE, cluster::Cluster};
 
+/// The unit counts as started before the daemon can store a connection.
 const NETWORK_MANAGER: &str = "systemctl start NetworkManager
+settings='org.freedesktop.NetworkManager /org/freedesktop/NetworkManager/Settings org.freedesktop.NetworkManager.Settings'
+timeout 60 sh -c \"until busctl call $settings ListConnections; do sleep 0.1; done\"
 nmcli connection add type ethernet con-name front0 ifname front0 ip4 192.0.2.1$N/24 gw4 192.0.2.31 ip6 2001:db8::1$N/64
 nmcli connection add type ethernet con-name bp0 ifname bp0 ip4 10.0.0.$N/24 ipv6.method link-local
 nmcli connection up front0
