@@ -63,8 +63,6 @@ pub(super) struct ReportTranslator {
     node: NodeHandle,
     /// The health checks that fail on this node, by group and name.
     failing_checks: BTreeSet<(GroupId, String)>,
-    /// Those of them that fail because of overload.
-    overloaded_checks: BTreeSet<(GroupId, String)>,
     /// The health checks whose result the core has received.
     deciding_checks: BTreeSet<(GroupId, String)>,
     throttle: LogThrottle,
@@ -72,8 +70,8 @@ pub(super) struct ReportTranslator {
 
 impl ReportTranslator {
     pub fn new(store: ConfigStore, recorder: Recorder, node: NodeHandle) -> Self {
-        let (failing_checks, overloaded_checks, deciding_checks) = Default::default();
-        Self { store, recorder, node, failing_checks, overloaded_checks, deciding_checks, throttle: LogThrottle::new() }
+        let (failing_checks, deciding_checks) = Default::default();
+        Self { store, recorder, node, failing_checks, deciding_checks, throttle: LogThrottle::new() }
     }
 
     pub fn on_report(&mut self, core: &Core, report: Report, out: &mut Translation) {
@@ -199,7 +197,6 @@ impl ReportTranslator {
         for (group, _) in self.failing_checks.extract_if(.., |check| decides(check).is_none()) {
             out.input(&group, GroupEvent::Cleanup);
         }
-        self.overloaded_checks.retain(|check| self.failing_checks.contains(check));
     }
 
     /// Applies the new state of a health check. A check that does not decide on eligibility is
@@ -221,13 +218,11 @@ impl ReportTranslator {
             self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
         };
         let (key, owned, mut job) = ((group.clone(), name.to_owned()), owned_epoch(core, group), None);
-        let may_be_overloaded =
-            !self.overloaded_checks.is_empty() || self.node.latest().is_some_and(|snapshot| snapshot.admits_clients());
+        let may_be_overloaded = self.node.latest().is_some_and(|snapshot| snapshot.may_be_overloaded());
         let state = match state {
             CheckState::Overloaded(error) if !may_be_overloaded => CheckState::Failing(error),
             state => state,
         };
-        self.overloaded_checks.remove(&key);
         let condition = match state {
             CheckState::Pending => {
                 Some(catalog::CHECK_PENDING.about(group, format!("{group}/{name} has no result yet")))
@@ -247,7 +242,6 @@ impl ReportTranslator {
             }
             CheckState::Overloaded(error) => {
                 notice(NoticeKind::ResourceUnhealthy, &error);
-                self.overloaded_checks.insert(key.clone());
                 let was_failing = !self.failing_checks.insert(key.clone());
                 if was_failing {
                     out.input(group, GroupEvent::Cleanup);

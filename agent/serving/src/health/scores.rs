@@ -110,8 +110,8 @@ impl Component for Scores {
         };
         match event {
             Event::WeightedCheck(result) if is_configured(&(result.group.clone(), result.name.clone())) => {
-                let may_be_overloaded = !self.overloaded.is_empty() || context.snapshot.admits_clients();
-                self.record(CheckResult { is_overload: result.is_overload && may_be_overloaded, ..result.clone() });
+                let is_overload = result.is_overload && context.snapshot.may_be_overloaded();
+                self.record(CheckResult { is_overload, ..result.clone() });
                 self.publish(&result.group, context);
             }
             Event::NetworkChanged => self.own_addresses.mark_changed(),

@@ -10,6 +10,7 @@ use baton_api::status::Liveness;
 use baton_cluster::{
     command::GateRole,
     core::Core,
+    health::overload::Overload,
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     placement::Ineligibility,
     protocol::Protocol,
@@ -179,10 +180,12 @@ impl Snapshot {
         matches!(self.gate(group), GateRole::Owner { .. }) && self.holds_lease() && !self.config().is_trial()
     }
 
-    /// Whether new clients can arrive here, or could if this were no trial. An overload cannot begin otherwise.
+    /// Whether this node is overloaded already, or gets new clients (or would if this were no trial).
     /// The check of a node that is cut off times out too, and its old connections look alive.
-    pub fn admits_clients(&self) -> bool {
-        self.holds_lease() && self.datapath.gates.values().any(|gate| matches!(gate, GateRole::Owner { .. }))
+    pub fn may_be_overloaded(&self) -> bool {
+        let is_owner = self.datapath.gates.values().any(|gate| matches!(gate, GateRole::Owner { .. }));
+        let mut overloads = self.core.report_of(self.me()).into_iter().flat_map(|own| &own.overloads);
+        (is_owner && self.holds_lease()) || overloads.any(|(_, overload)| *overload == Overload::Now)
     }
 
     /// Returns why this node may not get a group.

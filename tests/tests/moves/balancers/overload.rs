@@ -105,3 +105,21 @@ fn an_overload_does_not_begin_on_a_node_that_gets_no_new_clients() -> Result<()>
     ensure!(!status.contains("service_overloaded"), "{status}");
     finish(&open, "lb1")
 }
+
+#[test]
+fn a_weighted_check_that_hung_on_the_standby_does_not_prevent_a_move_under_overload() -> Result<()> {
+    let track = "[[group.track]]\nname = 'page'\nweight = 200\n\
+                 command = ['/bin/sh', '-c', '! test -e /run/slow || sleep 9; curl -sf -m 0.5 http://127.0.0.1/']\n";
+    let pair = small_haproxy("not-full-weighted", "--haproxy", track)?;
+    let mut open = pair.connect("lb1")?;
+    open.write_all(b"GET / HTTP/1.1\r\n")?;
+    pair.run("lb1", "baton move web lb2 --no-wait")?;
+    pair.await_service("lb2")?;
+    pair.run("lb1", "touch /run/slow")?;
+    pair.await_output("lb1", "baton status | grep 'fails on lb1'", "lb1")?;
+    pair.run("lb1", "rm /run/slow")?;
+    finish(&open, "lb1")?;
+    pair.await_output("lb1", "baton status | grep -c 'fails on lb1'", "0")?;
+    let _clients = rush(&pair)?;
+    pair.await_service("lb1")
+}
