@@ -114,12 +114,12 @@ fn fence_commands_query_and_change_the_power_state() {
 
 #[test]
 fn a_reboot_postpones_the_automatic_power_on_and_never_keeps_a_node_off() {
-    let observe = r#"off) d=$(dirname "$0")/data; flock -n "$d/reboot-2.lock" true || ls "$d" >"$off.seen"; "#;
+    let observe = r#"off) d=$(dirname "$0")/data; flock -n "$d/power-off-2.lock" true || ls "$d" >"$off.seen"; "#;
     let (dir, file) = fixture(&AGENT.replace("off) ", observe));
     let result = fence(&file, &["reboot", "lb2", "--force", "--yes"]);
     assert_eq!(result.0, Some(0), "{}", result.1);
     // Other members would copy a marker, and keep the node off after a later fence.
-    assert_eq!(fs::read_to_string(dir.path().join("off.seen")).unwrap(), "reboot-2.lock\n");
+    assert_eq!(fs::read_to_string(dir.path().join("off.seen")).unwrap(), "power-off-2.lock\n");
     assert!(!dir.path().join("off").exists());
 }
 

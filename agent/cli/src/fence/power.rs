@@ -13,7 +13,7 @@ use crate::{
 use baton_api::protocol::Request;
 use baton_api::status::StatusReport;
 use baton_config::Config;
-use baton_resources::fencing::device::{DeviceError, Devices, KeptOff, PendingPowerOn};
+use baton_resources::fencing::device::{DeviceError, Devices, KeptOff};
 
 /// Arguments of `baton fence off`, `on` and `reboot`.
 #[derive(Debug, clap::Args)]
@@ -77,14 +77,13 @@ pub(super) fn run(
     let unrecorded = |error: io::Error| {
         CliError::Failed(format!("cannot record the request in {}: {error}", config.this.data_dir.display()))
     };
+    // If the agent also fences the node, it would power it on before this command has seen it off.
+    let in_progress = (action != PowerAction::On).then(|| kept_off.begin_power_off(target.id));
+    let in_progress = in_progress.transpose().map_err(unrecorded)?;
     // The marker comes first, because another node may fence this one as soon as its heartbeats
     // stop.
-    let _in_progress = if action == PowerAction::Off {
-        Some(kept_off.add(target.id).map_err(unrecorded)?)
-    } else {
-        kept_off.remove(target.id).map_err(unrecorded)?;
-        None
-    };
+    let recorded = if action == PowerAction::Off { kept_off.add(target.id) } else { kept_off.remove(target.id) };
+    recorded.map_err(unrecorded)?;
     if let Some(client) = agent.as_mut()
         && action == PowerAction::Off
         && let Err(error) = client.execute(&Request::KeepOff { node: args.node.clone() })
@@ -92,9 +91,7 @@ pub(super) fn run(
         eprintln!("baton: warning: other members may power {} on again: {error}", args.node);
     }
     let devices = devices.checked_against(super::devices::heartbeats(agent));
-    if action != PowerAction::On {
-        // If the agent also fences the node, it would power it on before this command has seen it off.
-        let _postponed = PendingPowerOn::new(&config).postpone(target.id).map_err(unrecorded)?;
+    if let Some(_lock) = in_progress {
         let fenced = block_on(devices.off(target.id))?.map_err(failed)?;
         let (by, seconds) = (fenced.devices.join(" and "), fenced.took.as_secs_f64());
         writeln!(io::stdout().lock(), "{} was powered off by {by} in {seconds:.1} s", args.node)?;

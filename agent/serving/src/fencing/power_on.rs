@@ -49,8 +49,9 @@ impl PowerOn {
     pub async fn run(mut self) {
         while !self.config.shared.fence_devices.is_empty() {
             self.update_kept_off().await;
-            let due = self.power.pending_power_on.clone();
-            let due = workers::blocking(move || due.list()).await;
+            let (pending, kept_off) = (self.power.pending_power_on.clone(), self.power.kept_off.clone());
+            let due = move || Vec::from_iter(pending.list().into_iter().filter(|node| !kept_off.is_in_progress(*node)));
+            let due = workers::blocking(due).await;
             self.retries.retain(|node, _| due.contains(node));
             for node in due {
                 self.power_on(node).await;
@@ -80,10 +81,7 @@ impl PowerOn {
         let all: Vec<_> = voters().collect();
         let update = workers::blocking(move || {
             let marked = kept_off.refresh();
-            adopted
-                .iter()
-                .filter(|node| marked & node.bit() == 0)
-                .try_for_each(|node| kept_off.add(*node).map(drop))?;
+            adopted.iter().filter(|node| marked & node.bit() == 0).try_for_each(|node| kept_off.add(*node))?;
             let complete = |node: &&VoterId| !kept_off.is_in_progress(**node);
             returned.iter().filter(complete).try_for_each(|node| kept_off.remove(*node))?;
             let off = all.iter().filter(|node| kept_off.mask() & node.bit() != 0).filter(complete);

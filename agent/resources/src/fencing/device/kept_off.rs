@@ -44,23 +44,33 @@ impl KeptOff {
         mask
     }
 
-    /// Writes the marker. While the returned file is open, the node may still be running, and its
-    /// heartbeats do not mean that it was powered on again.
+    /// Writes the marker.
     ///
     /// # Errors
     /// The marker cannot be written.
-    pub fn add(&self, node: VoterId) -> io::Result<File> {
+    pub fn add(&self, node: VoterId) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
-        let marker = File::create(self.path(node))?;
-        marker.lock_shared()?;
+        File::create(self.path(node))?;
         File::open(&self.dir)?.sync_all()?;
         self.mask.fetch_or(node.bit(), Relaxed);
-        Ok(marker)
+        Ok(())
     }
 
-    /// Returns whether the command that wrote the marker is still powering the node off.
+    /// Shows that a command is powering the node off, while the returned file is open. The agent then does not
+    /// power the node on, and does not conclude from its heartbeats that somebody else has.
+    ///
+    /// # Errors
+    /// The lock file cannot be created.
+    pub fn begin_power_off(&self, node: VoterId) -> io::Result<File> {
+        fs::create_dir_all(&self.dir)?;
+        let file = File::create(self.lock_file(node))?;
+        file.lock_shared()?;
+        Ok(file)
+    }
+
+    /// Returns whether a command is powering the node off.
     pub fn is_in_progress(&self, node: VoterId) -> bool {
-        File::open(self.path(node)).is_ok_and(|marker| marker.try_lock().is_err())
+        File::open(self.lock_file(node)).is_ok_and(|file| file.try_lock().is_err())
     }
 
     /// Removes the marker, if there is one.
@@ -77,5 +87,25 @@ impl KeptOff {
 
     fn path(&self, node: VoterId) -> PathBuf {
         self.dir.join(format!("kept-off-{node}"))
+    }
+
+    fn lock_file(&self, node: VoterId) -> PathBuf {
+        self.dir.join(format!("power-off-{node}.lock"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_power_off_is_in_progress_for_its_node_until_the_command_ends() {
+        let dir = tempfile::tempdir().unwrap();
+        let kept_off = KeptOff { dir: dir.path().to_owned(), mask: Arc::default() };
+        let command = kept_off.begin_power_off(VoterId(1)).unwrap();
+        assert_eq!([1, 2].map(|id| kept_off.is_in_progress(VoterId(id))), [true, false]);
+        // A child process of another test may hold a copy of the descriptor.
+        command.unlock().unwrap();
+        assert!(!kept_off.is_in_progress(VoterId(1)));
     }
 }
