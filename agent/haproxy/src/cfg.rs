@@ -69,6 +69,8 @@ pub struct Cfg {
     pub has_uncertain_servers: bool,
     /// The certificate files, lists and directories that `bind`, `ssl-f-use` and `crt-store` name.
     pub certificates: Vec<PathBuf>,
+    /// The addresses that `bind` lines spell out.
+    pub bound_addresses: Vec<IpAddr>,
     /// `crt-base` of `global`.
     crt_base: PathBuf,
     /// `crt-base` of the `crt-store` section that is being read.
@@ -209,7 +211,11 @@ impl Cfg {
             ("global", ["crt-base", directory, ..]) => self.crt_base = PathBuf::from(directory),
             ("crt-store", ["crt-base", directory, ..]) => self.store_base = Some(PathBuf::from(directory)),
             (_, ["bind" | "ssl-f-use", options @ ..]) | ("crt-store", ["load", options @ ..]) => {
-                self.has_quic |= options.first().is_some_and(|it| it.contains("quic4@") || it.contains("quic6@"));
+                let addresses = options.first().copied().unwrap_or_default();
+                self.has_quic |= addresses.contains("quic4@") || addresses.contains("quic6@");
+                // The end of a port range is irrelevant.
+                let addresses = addresses.split(',').filter_map(|item| parse_address(item.split('-').next()?));
+                self.bound_addresses.extend(addresses.map(|address| address.ip()));
                 let base = self.store_base.as_ref().unwrap_or(&self.crt_base);
                 let named = options.windows(2).filter(|pair| matches!(pair[0], "crt" | "crt-list" | "ca-file"));
                 self.certificates.extend(named.map(|pair| base.join(pair[1])));
@@ -321,6 +327,14 @@ mod tests {
              crt-store other\n load crt b.pem\nfrontend web\n ssl-f-use crt c.pem\n",
         );
         assert_eq!(cfg.certificates, ["/store/a.pem", "/ssl/b.pem", "/ssl/c.pem"].map(PathBuf::from));
+    }
+
+    #[test]
+    fn finds_the_addresses_of_bind_lines() {
+        let cfg = Cfg::parse(
+            "listen a\n bind :81,192.0.2.10:80-90\n bind \"ipv6@[2001:db8::1]:443\" ssl\n server a 192.0.2.7:80\n",
+        );
+        assert_eq!(cfg.bound_addresses, ["192.0.2.10", "2001:db8::1"].map(|it| it.parse::<IpAddr>().unwrap()));
     }
 
     proptest::proptest! {

@@ -55,3 +55,24 @@ fn the_advice_of_init_lets_haproxy_bind_a_vip() -> Result<()> {
     pair.run_on_nodes(&format!("{advice}; systemctl start haproxy"))?;
     pair.form("--haproxy", "")?.await_service("lb1")
 }
+
+#[test]
+fn a_failed_reload_of_a_unit_is_reported_with_haproxys_message() -> Result<()> {
+    let pair = Balancers::haproxy("port-in-use", "")?;
+    // The file is valid, but nginx has this port.
+    pair.run_on_nodes(&format!("printf 'listen taken\\n  bind :8080\\n' >>{CFG}"))?;
+    let output = pair.run("lb1", "! baton resource reload web haproxy 2>&1")?;
+    ensure!(output.contains("cannot bind socket"), "{output}");
+    pair.await_service("lb1")
+}
+
+#[test]
+fn a_unit_that_would_not_start_at_boot_is_reported() -> Result<()> {
+    let pair = Balancers::haproxy("disabled", "")?;
+    let advice = "systemctl enable haproxy.service";
+    pair.expect("lb1", "systemctl disable haproxy; baton check 2>&1", 0, advice)?;
+    pair.run("lb1", advice)?;
+    let output = pair.run("lb1", "baton check 2>&1")?;
+    ensure!(!output.contains(advice), "{output}");
+    Ok(())
+}

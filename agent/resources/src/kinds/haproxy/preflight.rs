@@ -1,6 +1,6 @@
 //! Checks that Baton could adopt or start the HAProxy of a group on this machine.
 
-use std::{fs, net::IpAddr};
+use std::fs;
 
 use super::{Setup, check, launch, outdated, runtime::Client, unit};
 use baton_config::{Config, Group, ManagedBy};
@@ -14,6 +14,13 @@ pub fn problems(config: &Config, group: &Group) -> Vec<String> {
         Some(format!("{}: {why}{}", setup.name, bind_advice(&setup, group).unwrap_or_default()))
     };
     Setup::of(config, group).into_iter().filter(|setup| setup.name == setup.instance).filter_map(problem).collect()
+}
+
+/// Warns about a unit that would not start after a reboot.
+pub fn advice(setup: &Setup) -> Option<String> {
+    let ManagedBy::Systemd(name) = &setup.spec.managed else { return None };
+    (setup.name == setup.instance && unit::is_disabled(name))
+        .then(|| format!("{name} is disabled, so this node cannot serve after a reboot; run `systemctl enable {name}`"))
 }
 
 /// Runs HAProxy's configuration check, and returns a client for the stats socket.
@@ -54,18 +61,11 @@ pub(super) fn examine_for_reload(setup: &Setup) -> Result<Option<(Process, Clien
 fn bind_advice(setup: &Setup, group: &Group) -> Option<String> {
     let ManagedBy::Systemd(name) = &setup.spec.managed else { return None };
     unit::main_process(name).err()?;
-    let text = fs::read_to_string(&setup.config).ok()?;
-    let vip = group.vips.iter().map(|vip| vip.address).find(|vip| binds(&text, *vip))?;
+    let (cfg, _) = launch::read(setup).ok()?;
+    let vip = group.vips.iter().map(|vip| vip.address).find(|vip| cfg.bound_addresses.contains(vip))?;
     let family = if vip.is_ipv4() { "ipv4" } else { "ipv6" };
     let is_allowed = sysctl::read(&format!("{family}/ip_nonlocal_bind")).ok()? != 0;
     (!is_allowed).then(|| format!(". To let HAProxy bind {vip}, first run `sysctl net.{family}.ip_nonlocal_bind=1`"))
-}
-
-/// Returns whether a `bind` line names the address, as in `bind :80,ipv6@[2001:db8::1]:443`.
-fn binds(text: &str, address: IpAddr) -> bool {
-    let lists = text.lines().filter_map(|line| line.trim_start().strip_prefix("bind")?.split_whitespace().next());
-    let hosts = lists.flat_map(|list| list.split(',')).filter_map(|item| item.rsplit('@').next()?.rsplit_once(':'));
-    hosts.filter_map(|(host, _)| host.trim_matches(['[', ']']).parse().ok()).any(|host: IpAddr| host == address)
 }
 
 /// Returns an HAProxy in this network namespace that was started with the configured file.
@@ -75,16 +75,4 @@ pub(super) fn running_with_file(setup: &Setup) -> Option<Process> {
         let arguments = fs::read_to_string(format!("/proc/{}/cmdline", process.pid())).unwrap_or_default();
         outdated::loads(process, &setup.config) == Some(true) && !arguments.split('\0').any(|word| word == "-c")
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::binds;
-
-    #[test]
-    fn only_a_whole_address_on_a_bind_line_counts() {
-        let text = "  bind :81,192.0.2.10:80\n\tbind ipv6@[2001:db8::1]:443 ssl\n  server a 192.0.2.7:80\n";
-        let found = ["192.0.2.10", "2001:db8::1", "192.0.2.1", "192.0.2.7"].map(|a| binds(text, a.parse().unwrap()));
-        assert_eq!(found, [true, true, false, false]);
-    }
 }

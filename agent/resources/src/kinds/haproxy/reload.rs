@@ -18,6 +18,7 @@ use super::{
     outdated,
     phase::SharedState,
     runtime::{Client, RuntimeError},
+    unit,
 };
 use baton_haproxy::{servers, sources::out_of_service_in};
 use baton_host::{lock, process::Process};
@@ -160,7 +161,8 @@ fn wait_for_new_worker(setup: &Setup, running: &Running, old: u32) -> Result<(Pr
             Ok((worker, release)) if worker.pid() != old => return Ok((worker, release)),
             _ if running.master.has_exited() => return Err("the HAProxy master exited during the reload".to_owned()),
             _ if is_overdue => {
-                let message = check::message(since_last_reload(&log_tail(setup)), "no reason given");
+                let output = running.unit.as_deref().map_or_else(|| log_tail(setup), unit::output);
+                let message = check::message(since_last_reload(&output), "no reason given");
                 return Err(format!(
                     "HAProxy started no new worker within {WORKER_TIMEOUT:?} of the reload: {message}"
                 ));

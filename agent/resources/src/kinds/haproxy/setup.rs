@@ -88,6 +88,11 @@ impl SectionKind for HaproxyKind {
         preflight::problems(config, group)
     }
 
+    fn advise(&self, config: &Config) -> Vec<String> {
+        let setups = config.shared.groups.values().flat_map(|group| Setup::of(config, group));
+        setups.filter_map(|setup| preflight::advice(&setup)).collect()
+    }
+
     fn file_hooks(&self, config: &Config, group: &Group) -> Vec<Box<dyn FileHooks>> {
         // A shared instance is validated and reloaded once, for the first of its groups.
         let own = Setup::of(config, group).into_iter().filter(|setup| setup.name == setup.instance);

@@ -12,6 +12,7 @@ use super::loading::LOAD_TIMEOUT;
 use crate::systemd::{CGROUP_ROOTS, SYSTEMCTL, bus::Bus, find_unit_cgroup};
 use baton_host::process::{self, Process};
 
+const JOURNALCTL: &str = "/usr/bin/journalctl";
 const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(15);
 /// A failover after `systemctl stop` waits for the reply.
 const BUS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -80,6 +81,17 @@ pub fn start_if_failed(unit: &str) {
     if main_process(unit).is_err() && matches!(systemctl("is-active", unit).trim(), "failed" | "activating") {
         restart(unit);
     }
+}
+
+pub fn is_disabled(unit: &str) -> bool {
+    systemctl("is-enabled", unit).trim() == "disabled"
+}
+
+/// Returns HAProxy's last messages about itself, without its access log. They are empty if the journal cannot be read.
+pub fn output(unit: &str) -> String {
+    let arguments = ["--boot", "--output=cat", "--lines=1000", "_TRANSPORT=stdout", &format!("_SYSTEMD_UNIT={unit}")];
+    let journal = process::run(Path::new(JOURNALCTL), &arguments, SYSTEMCTL_TIMEOUT).map(|done| done.output);
+    journal.unwrap_or_default().split_inclusive('\n').filter(|line| line.starts_with('[')).collect()
 }
 
 fn systemctl(verb: &str, unit: &str) -> String {
