@@ -7,6 +7,7 @@ mod member;
 mod pair;
 pub(crate) mod released;
 mod service;
+mod settling;
 mod vip;
 
 use std::collections::{BTreeMap, BTreeSet};

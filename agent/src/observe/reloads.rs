@@ -16,8 +16,8 @@ use baton_serving::{
 const RELOAD_TIME: Nanos = 4_000 * MILLISECOND;
 /// A new agent is ready before it has examined its resources, and its first reports are incomplete.
 const EXAMINATION_TIME: Nanos = 500 * MILLISECOND;
-/// How long after a reload the new agent may still be finding its groups running.
-const ADOPTION_TIME: Nanos = 2_000 * MILLISECOND;
+/// How long after a reload the members may still be finding their groups, leases and connections.
+const SETTLING_TIME: Nanos = 2_000 * MILLISECOND;
 
 /// What one snapshot shows of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,9 +73,8 @@ impl Reloads {
         self.phases.get(&member).is_some_and(|phase| phase.is_reloading(now))
     }
 
-    /// Whether a member may not know yet that its groups are running.
-    pub fn may_be_adopting(&self, member: VoterId, now: Nanos) -> bool {
-        self.last_seen.get(&member).is_some_and(|seen| now < seen + ADOPTION_TIME) || self.is_reloading(member, now)
+    pub fn has_just_reloaded(&self, member: VoterId, now: Nanos) -> bool {
+        self.last_seen.get(&member).is_some_and(|seen| now < seen + SETTLING_TIME) || self.is_reloading(member, now)
     }
 }
 
@@ -86,10 +85,10 @@ impl Component for Reloads {
             // A new agent has yet to get the reports of the others.
             let is_starting = *member == snapshot.me() && !snapshot.datapath.was_reloaded;
             let first = if is_starting { Phase::Away } else { Phase::Ready };
-            let has_just_reloaded = *member == snapshot.me() && !is_starting && !self.phases.contains_key(member);
+            let is_new_agent = *member == snapshot.me() && !is_starting && !self.phases.contains_key(member);
             let phase = self.phases.entry(*member).or_insert(first);
             *phase = phase.after(sight(snapshot, *member), context.now);
-            if phase.is_reloading(context.now) || has_just_reloaded {
+            if phase.is_reloading(context.now) || is_new_agent {
                 self.last_seen.insert(*member, context.now);
             }
         }
@@ -136,11 +135,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_that_has_just_reloaded_may_be_adopting_its_groups() {
+    fn a_reload_is_recent_only_for_its_member_and_only_briefly() {
         let (reloaded, other) = (VoterId(1), VoterId(2));
         let reloads = Reloads { last_seen: [(reloaded, 0)].into(), ..Reloads::default() };
-        assert!(reloads.may_be_adopting(reloaded, ADOPTION_TIME - 1));
-        assert!(!reloads.may_be_adopting(reloaded, ADOPTION_TIME));
-        assert!(!reloads.may_be_adopting(other, 1));
+        assert!(reloads.has_just_reloaded(reloaded, SETTLING_TIME - 1));
+        assert!(!reloads.has_just_reloaded(reloaded, SETTLING_TIME));
+        assert!(!reloads.has_just_reloaded(other, 1));
     }
 }

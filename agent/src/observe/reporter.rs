@@ -20,7 +20,7 @@ use baton_api::{
     risks::risks,
     status::StatusReport,
 };
-use baton_cluster::{ids::VoterId, service::Service, time::nanos};
+use baton_cluster::{ids::VoterId, time::nanos};
 use baton_host::workers;
 use baton_rollout::protocol::{AlertTest, DeliveredAlert};
 use baton_serving::{
@@ -39,9 +39,8 @@ const BUILD_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_INTERVAL: Duration = Duration::from_secs(4);
 /// How long a status waits for an election.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long it waits for an owner to adopt its groups after a reload. A reader may have to wait for two builds, and
-/// gives up after 3 s.
-const ADOPTION_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// How long it waits for the end of a reload. A reader may have to wait for two builds, and gives up after 3 s.
+const RELOAD_TIMEOUT: Duration = Duration::from_millis(1_400);
 /// How long a status waits for the routing daemon.
 const SESSIONS_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -189,32 +188,29 @@ impl Reporter {
         }
     }
 
-    /// Returns the present facts, once what takes only a moment is over. That is an election, or the time that a
-    /// reloaded agent needs to find its groups running.
-    async fn settled_facts(&mut self) -> Option<Arc<Facts>> {
+    /// Returns the present facts and their status, once what takes only a moment is over. That is an election, or
+    /// the end of a reload.
+    async fn settled_status(&mut self) -> Option<(Arc<Facts>, StatusReport)> {
         let began = Instant::now();
         loop {
             in_time(self.node.snapshot()).await.ok()?;
             let facts = self.catch_up()?;
-            let snapshot = &facts.snapshot;
-            let is_adopting = snapshot.core.state().groups.iter().any(|(id, group)| {
-                matches!(facts.group(id).state, Service::Starting | Service::Unknown)
-                    && group.owner.is_some_and(|owner| self.observers.reloads.may_be_adopting(owner, snapshot.now()))
-            });
-            let quorum = snapshot.core.quorum();
+            let status = status::report(&self.observers, &facts);
+            let is_reloading =
+                status.is_settling(|member| self.observers.reloads.has_just_reloaded(member, facts.snapshot.now()));
+            let quorum = facts.snapshot.core.quorum();
             let is_electing = quorum.has_majority() && !quorum.is_held();
             let waited = began.elapsed();
-            if !((is_electing && waited < ELECTION_TIMEOUT) || (is_adopting && waited < ADOPTION_TIMEOUT)) {
-                return Some(facts);
+            if !((is_electing && waited < ELECTION_TIMEOUT) || (is_reloading && waited < RELOAD_TIMEOUT)) {
+                return Some((facts, status));
             }
             sleep_until(Instant::now() + BUILD_INTERVAL).await;
         }
     }
 
     async fn build(&mut self, detail: Detail) -> Option<Report> {
-        let facts = self.settled_facts().await?;
+        let (facts, mut status) = self.settled_status().await?;
         let config = facts.snapshot.config();
-        let mut status = status::report(&self.observers, &facts);
         // Only the history knows about a change of owner from before this agent's start.
         for group in status.groups.iter_mut().filter(|group| group.since_ns.is_none()) {
             let Some(owner) = &group.owner else { continue };
