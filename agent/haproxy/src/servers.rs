@@ -98,8 +98,10 @@ impl<'a> Server<'a> {
             || self.operational == STOPPING
     }
 
+    /// HAProxy shows the result of a check a moment before it stops the server.
     pub fn is_up(&self) -> bool {
-        self.operational != STOPPED
+        let has_failed = self.checks == Some(true) && self.check_health == 0;
+        self.operational != STOPPED && !has_failed
     }
 
     pub fn awaits_first_check(&self) -> bool {

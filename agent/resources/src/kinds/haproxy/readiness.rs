@@ -182,6 +182,7 @@ mod tests {
                 "UP" => (2, 0, 6),
                 "INI" => (2, 0, 1),
                 "DOWN" => (0, 0, 8),
+                "FAILED" => (2, 0, 17),
                 "NOLB" => (3, 0, 16),
                 "MAINT" => (0, 1, 6),
                 "MAINT (via)" => (0, 2, 6),
@@ -190,7 +191,9 @@ mod tests {
                 "DRAIN, DOWN" => (0, 8, 8),
                 other => panic!("{other}"),
             };
-            format!("3 {backend} 1 s 127.0.0.1 {operational} {admin} 1 1 9 {status} 3 4 6 0 0 0 - 80 - 0 0 - - 0\n")
+            let health = if matches!(status, 8 | 17) { 0 } else { 4 };
+            let check = format!("{status} 3 {health} 6");
+            format!("3 {backend} 1 s 127.0.0.1 {operational} {admin} 1 1 9 {check} 0 0 0 - 80 - 0 0 - - 0\n")
         };
         let text: String = servers.iter().map(row).collect();
         Proxies::new(&Rows::parse_csv(&format!("# pxname,status\n{frontend}")), &servers::parse(&text))
@@ -236,6 +239,12 @@ mod tests {
         let checked = survey(["DOWN", "DOWN"], Minimum::Relative(1), Some(&reloaded), 3);
         let since: Vec<_> = checked.faults.shortfalls.iter().map(|(it, since)| (it.part.as_str(), *since)).collect();
         assert_eq!(since, [("backend a", 3), ("backend b", 0)]);
+    }
+
+    #[test]
+    fn a_server_that_has_just_failed_its_first_check_has_not_recovered() {
+        let first = survey(["UP", "DOWN"], Minimum::Relative(1), None, 1);
+        assert_eq!(survey(["UP", "FAILED"], Minimum::Relative(1), Some(&first), 2).faults, first.faults);
     }
 
     #[test]
