@@ -124,6 +124,16 @@ impl Bundle {
         writes
     }
 
+    /// Drops the originals of a node that has nothing to undo, such as a machine that has replaced the one
+    /// to which they belong.
+    pub fn keep_originals_if(&mut self, node: VoterId, has_change: impl Fn(&Path) -> bool) {
+        for (path, entry) in &mut self.files {
+            if entry.originals.contains_key(&node) && !has_change(path) {
+                entry.originals.remove(&node);
+            }
+        }
+    }
+
     /// Returns the bundle that undoes this one. `nodes` has what each running node has now, with
     /// the most authoritative node first.
     pub fn inverse(&self, parent: &Self, configuration: String, nodes: &[(VoterId, Self)]) -> Self {

@@ -1,6 +1,11 @@
 //! Performs the steps of an installation. [`baton_cluster::rollout::installer`] decides which.
 
-use std::{collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result};
 use baton_host::lock;
@@ -29,7 +34,7 @@ use baton_node::{GroupEvent, Input};
 use baton_resources::{FileEffect, ReloadStep};
 use baton_rollout::{
     bundle::{Bundle, FileVersion},
-    document, effects,
+    document, effects, install,
     protocol::{MemberReply, MemberRequest},
     store,
 };
@@ -171,10 +176,17 @@ impl<'a> Attempt<'a> {
     }
 
     async fn inspect(&mut self, record: Progress, reverted: Option<String>) -> Result<Outcome> {
-        let (name, bundle) = self.fetched.take().context("the bundle was not fetched")?;
+        let (name, mut bundle) = self.fetched.take().context("the bundle was not fetched")?;
         let revision = self.revision.clone();
+        let history = &self.snapshot.core.state().revisions.history;
+        let undone = history.iter().nth_back(1).map(|revision| revision.bundle.clone());
         let inspection = self.rollouts.blocking(move |this| {
             let running = this.running();
+            let (node, base) = (running.this.id, journal::base(&record, &this.bundles()));
+            let undone = undone.and_then(|name| this.bundles().get(&name).ok()).unwrap_or_default();
+            // A file that was edited in place has the change before this node has installed it.
+            let was_edited = |path: &Path| undone.managed(path).is_some_and(|it| install::is_installed(path, Some(it)));
+            bundle.keep_originals_if(node, |path| base.files.contains_key(path) || was_edited(path));
             let permission = this.check_permission(|key| key.verify_revision(&revision));
             Ok(Inspection {
                 agent: compare(&document::split(&running.text.0)?.0, &bundle.configuration),

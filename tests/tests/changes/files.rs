@@ -108,6 +108,31 @@ fn an_absent_or_empty_node_catches_up_and_a_local_edit_is_reported() -> Result<(
 }
 
 #[test]
+fn a_rollback_does_not_give_a_new_machine_the_files_of_the_old_one() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let mut site = WebSite::start("new-machine", agents(), "")?;
+    let (owner, standby) = (site.owner, 1 - site.owner);
+    let (map, name) = (file(&site.scene, standby, "etc/map"), member(&site.scene, standby).name);
+    fs::write(&map, "old machine")?;
+    apply(&site.scene, owner, &[&site.carry("map", "change")?])?;
+    run(&site.scene, owner, &["config", "rollback", "--yes", "--settle=1ms"])?;
+    ensure!(fs::read(&map)? == b"old machine");
+
+    site.scene.system.kill(standby)?;
+    wait_for_text(&site.scene, owner, &["member", "list"], "unreachable")?;
+    fs::remove_dir_all(file(&site.scene, standby, "data"))?;
+    fs::write(&map, "new machine")?;
+    let mut command = spawn(&site.scene, owner, &["member", "replace", &name])?;
+    wait_for_output(&mut command, "baton cluster join ")?;
+    site.scene.system.start(&site.scene.lab)?;
+    ensure!(succeeds(&mut command)?, "{}", command.output());
+    wait_for_text(&site.scene, ARBITER, &["status"], "Health: OK")?;
+    let contents = fs::read_to_string(&map)?;
+    ensure!(contents == "new machine", "the file contains {contents:?}");
+    Ok(())
+}
+
+#[test]
 fn a_kind_from_outside_the_registry_validates_and_reloads_its_files() -> Result<()> {
     let _lock = Exclusive::take()?;
     let binary = std::env::current_exe()?.with_file_name("../examples/banner_kind");

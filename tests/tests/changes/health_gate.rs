@@ -44,6 +44,18 @@ fn a_change_that_fails_on_the_standby_never_reaches_the_owner() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_revert_undoes_an_edit_in_place_that_its_node_has_never_installed() -> Result<()> {
+    let _lock = Exclusive::take()?;
+    let site = WebSite::start("gate-in-place", agents(), NODE_CHECK)?;
+    let edited = file(&site.scene, site.owner, "etc/haproxy.cfg");
+    let original = fs::read_to_string(&edited)?;
+    fs::write(&edited, original.replace(&page_rule("first"), ""))?;
+    let change = format!("--file={}", site.path("haproxy.cfg"));
+    refused(&site.scene, site.owner, &["config", "apply", "--yes", &change], 1, "it failed on")?;
+    wait::until(TIMEOUT, "the original file", || Ok(fs::read_to_string(&edited)? == original))
+}
+
 /// The group fails over to the standby, where its start waits for the same check.
 #[test]
 fn a_change_that_fails_only_on_the_owner_is_undone_without_its_command() -> Result<()> {
