@@ -88,14 +88,14 @@ struct Link {
     /// The last complete sample since the link came up.
     last: Option<Sample>,
     fault: Option<Fault>,
-    /// Whether the sample before the last had a fault too.
-    was_faulty: bool,
+    /// How many samples in a row have had a fault.
+    faulty_samples: u32,
 }
 
 impl Link {
-    /// Returns the fault if it lasts. A single burst, such as a restart of the network, is over when its sample ends.
+    /// Returns the fault if it lasts. A single burst, such as a restart of the network, can touch two samples.
     fn lasting_fault(&self) -> Option<Fault> {
-        self.fault.filter(|_| self.was_faulty)
+        self.fault.filter(|_| self.faulty_samples > 2)
     }
 }
 
@@ -143,7 +143,7 @@ impl Peer {
         let best_acknowledged = samples.iter().map(|sample| sample.acknowledged).max().unwrap_or(0);
         for link in &mut self.links {
             let before = link.fault.take();
-            link.was_faulty = before.is_some();
+            link.faulty_samples = if before.is_some() { link.faulty_samples.saturating_add(1) } else { 1 };
             let Some(sample) = link.last else { continue };
             let lossy = if matches!(before, Some(Fault::Lossy(_))) { RECOVERY_THRESHOLD } else { LOSSY_THRESHOLD };
             let factor = if matches!(before, Some(Fault::Slow { .. })) { SLOW_FACTOR / 2 } else { SLOW_FACTOR };
@@ -312,9 +312,11 @@ mod tests {
     }
 
     #[test]
-    fn only_a_loss_that_lasts_for_two_samples_is_reported() {
+    fn only_a_loss_that_lasts_for_three_samples_is_reported() {
         let mut fixture = Fixture::new(2);
-        for (lost, is_reported) in [(50, false), (0, false), (50, false), (50, true), (0, false)] {
+        for (lost, is_reported) in
+            [(50, false), (5, false), (0, false), (50, false), (50, false), (50, true), (0, false)]
+        {
             fixture.sample(&[(500 - lost, lost, 10), (500, 0, 10)]);
             assert_eq!(fixture.peer.links[0].lasting_fault().is_some(), is_reported);
         }
