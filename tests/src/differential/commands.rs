@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use super::{
     Rule,
     balancers::Balancers,
-    files::{FILES, File, Part, Versions},
+    files::{FILES, File, Node, Part, Versions},
     schedule::{Change, Condition, Operation, World},
     servers::Servers,
     site::{Proxy, Site, Trait},
@@ -135,6 +135,12 @@ impl Cluster {
     fn command(&mut self, command: &str, outcome: Outcome) -> Result<bool> {
         let mut has_succeeded = self.attempt(self.host, command)?;
         if !has_succeeded && outcome == Outcome::Success && self.is_recovering {
+            // A fault that appears during a change fails its health gate, and the revert loads the files on disk.
+            if self.transcript.contains("have returned to the previous configuration") {
+                self.balancers.nodes.iter_mut().for_each(Node::perhaps_reload);
+                self.balancers.live.push(0);
+                self.expected.required.retain(|codes| *codes != ["resource_warning"]);
+            }
             self.await_recovery()?;
             has_succeeded = self.attempt(self.host, command)?;
         }
