@@ -73,7 +73,8 @@ fn deny_baton(site: &mut DatabaseSite, primary: usize) -> Result<()> {
     let before = server_pid(site, primary)?;
     let rules = |edit| format!("sed -i '{edit}' /etc/postgresql/*/main/pg_hba.conf; pkill -HUP -ox postgres; sleep 1");
     site.run(primary, &rules("1i local all all scram-sha-256"))?;
-    site.run(primary, "pkill -x psql")?;
+    // Baton has no session yet if it was refused a moment ago.
+    site.run(primary, "pkill -x psql || true")?;
     wait_for_status(site, 1 - primary, "Baton cannot query the server")?;
     // This outlasts `monitor_timeout`.
     std::thread::sleep(Duration::from_secs(13));
