@@ -128,7 +128,7 @@ impl DatabaseSite {
     pub fn with_logs<T>(&mut self, result: Result<T>) -> Result<T> {
         result.with_context(|| {
             let tail = "tail -n 15 /run/baton/web@*.log /var/log/postgresql/* /var/log/mysql/* /var/log/redis/* 2>/dev/null || true; \
-                journalctl -o cat -n 50 -u 'peer*' || true";
+                journalctl -o cat -n 50 -u 'peer*' || true; ps -eo pid,stat,etimes,comm; timeout 5 baton status || true";
             [self.run(0, tail), self.run(1, tail), self.baton(&["status"])].map(Result::unwrap_or_default).join("\n---\n")
         })
     }
