@@ -285,6 +285,8 @@ impl Managed {
         if server.process().await.is_none() {
             return Ok(Health::Stopped);
         }
+        // The resource agent has started the server if a member was unknown or not yet upgraded.
+        ocf.inspector.get_or_insert_with(|| replicas.inspect(server));
         match server.check_login().await {
             Ok(()) => ocf.login_warning = None,
             Err(QueryError::Denied(reason)) => {
