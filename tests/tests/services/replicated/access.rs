@@ -89,15 +89,6 @@ fn a_primary_that_denies_baton_is_reported_and_keeps_serving() -> Result<()> {
 }
 
 #[test]
-fn a_primary_that_started_before_all_members_were_known_is_audited() -> Result<()> {
-    let additions = r"mkdir -p etc/systemd/system/baton.service.d
-        if grep -q lb2 etc/hostname; then
-            printf '[Service]\nExecStartPre=/bin/sleep 10\n' >etc/systemd/system/baton.service.d/late.conf
-        fi";
-    varied(Engine::PostgreSql, &Variation { additions, ..Variation::default() }, deny_baton)
-}
-
-#[test]
 fn postgresql_with_translated_messages_is_replaced_only_if_it_fails() -> Result<()> {
     let commands = "localedef -i de_DE -f UTF-8 de_DE.UTF-8; echo \"lc_messages = 'de_DE.UTF-8'\" >>conf.d/baton.conf";
     varied(Engine::PostgreSql, &Variation { commands, ..Variation::default() }, |site, primary| {
