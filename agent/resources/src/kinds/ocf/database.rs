@@ -63,7 +63,6 @@ impl Managed {
     /// Starts the server unless it is running, and waits until it responds.
     async fn start(&self, ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<Instance, ResourceError> {
         let Self { replicas, server } = self;
-        roles::join(ocf, operation).await?;
         ocf.inspector.get_or_insert_with(|| replicas.inspect(server));
         let mut has_started = false;
         loop {
@@ -285,7 +284,7 @@ impl Managed {
         if server.process().await.is_none() {
             return Ok(Health::Stopped);
         }
-        // The resource agent has started the server if a member was unknown or not yet upgraded.
+        // The resource agent has started the server if a member was not upgraded yet.
         ocf.inspector.get_or_insert_with(|| replicas.inspect(server));
         match server.check_login().await {
             Ok(()) => ocf.login_warning = None,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use super::{Ocf, actions::Extras, tools};
-use crate::{Operation, ResourceError};
+use crate::{Operation, ResourceError, replica_set::Replicas};
 use baton_host::process;
 use baton_types::{attribute::Attribute, ids::Epoch};
 
@@ -83,6 +83,11 @@ pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), Reso
     if let Err(reason) = stored {
         let cause = format!("cannot record the start in the cluster state ({reason})");
         return Err(ocf.failed(operation, cause, "check `baton status`; Baton will retry"));
+    }
+    // Until the members' reports have reached this node, they look like those of an earlier version.
+    let until = Instant::now() + DELAY_MAX;
+    while ocf.replicas.as_ref().is_some_and(Replicas::awaits_upgrade) && Instant::now() < until {
+        sleep(VIEW_TIMEOUT / 4).await;
     }
     ocf.joined = true;
     refresh_peers(ocf).await;

@@ -26,7 +26,6 @@ use self::config::OcfRole;
 use self::{
     actions::action_deadline,
     codes::{Code, reason},
-    environment::RSCTMP_DIR,
     metadata::{MetaData, MetaDataError},
     peers::{AttributeStore, Peers},
 };
@@ -184,10 +183,9 @@ impl Ocf {
             return Err(self.failed(start, cause, "set `role = \"started\"`, or choose a promotable resource agent"));
         }
         let until = action_deadline(self.common.timeouts.start);
-        // Agents expect this directory, and report an error themselves if it is missing.
-        drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
         self.started = true;
         self.follower = Follower::default();
+        roles::join(self, start).await?;
         self.stop_if_restart_is_due(epoch, until).await?;
         if let Some(database) = self.database() {
             return database.start_on_owner(self, epoch, until).await;

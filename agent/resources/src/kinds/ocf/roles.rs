@@ -6,7 +6,7 @@
 use tokio::time::Instant;
 use tracing::warn;
 
-use super::{Code, Ocf, RSCTMP_DIR, action_deadline};
+use super::{Code, Ocf, action_deadline, environment::RSCTMP_DIR};
 use crate::{Health, Operation, ResourceError};
 use baton_host::process::ExitReason;
 use baton_types::ids::Epoch;
@@ -24,7 +24,6 @@ pub(super) const PASSIVE: &str = "running, but not promoted";
 /// promoted instance.
 pub(super) async fn run_in_any_role(ocf: &mut Ocf, operation: Operation, until: Instant) -> Result<(), ResourceError> {
     let runs = |code| matches!(code, Code::Success | Code::Degraded | Code::Promoted | Code::DegradedPromoted);
-    join(ocf, operation).await?;
     let (code, _) = ocf.probe_code(operation, until).await?;
     if runs(code) {
         return Ok(());
@@ -39,7 +38,7 @@ pub(super) async fn run_in_any_role(ocf: &mut Ocf, operation: Operation, until: 
     if runs(code) { Ok(()) } else { Err(ocf.action_error(operation, "monitor", code, &outcome)) }
 }
 
-/// Prepares this node for the first action of a replica.
+/// Prepares this node for the first action of an instance.
 pub(super) async fn join(ocf: &mut Ocf, operation: Operation) -> Result<(), ResourceError> {
     // Agents expect this directory, and report an error themselves if it is missing.
     drop(tokio::fs::create_dir_all(RSCTMP_DIR).await);
@@ -154,10 +153,7 @@ async fn ensure_unpromoted(ocf: &mut Ocf, code: Code, until: Instant) -> Result<
 pub(super) async fn ensure_replica_running(ocf: &mut Ocf) -> Result<(), ResourceError> {
     ocf.started = true;
     let until = action_deadline(ocf.common.timeouts.start);
-    let result = match ocf.database() {
-        Some(database) => database.replicate(ocf, until).await,
-        None => run_in_any_role(ocf, Operation::StartStandby, until).await.map(|()| None),
-    };
+    let result = run_replica(ocf, until).await;
     match &result {
         Ok(obstacle) => {
             ocf.replica_error.clone_from(obstacle);
@@ -170,4 +166,13 @@ pub(super) async fn ensure_replica_running(ocf: &mut Ocf) -> Result<(), Resource
         }
     }
     result.map(drop)
+}
+
+/// Returns the reason why the running replica is not replicating.
+async fn run_replica(ocf: &mut Ocf, until: Instant) -> Result<Option<String>, ResourceError> {
+    join(ocf, Operation::StartStandby).await?;
+    match ocf.database() {
+        Some(database) => database.replicate(ocf, until).await,
+        None => run_in_any_role(ocf, Operation::StartStandby, until).await.map(|()| None),
+    }
 }
