@@ -295,7 +295,13 @@ fn wait_for_worker(
         };
         if master.has_exited() {
             let status = master.describe_exit().unwrap_or_else(|| "exited".to_owned());
-            return Err(format!("HAProxy {status}: {}", check::message(&log_tail(setup), "no reason given")));
+            return Err(match &setup.spec.managed {
+                // Reading the journal would delay the failover.
+                ManagedBy::Systemd(name) => format!("HAProxy {status}; see `journalctl -u {name}`"),
+                ManagedBy::Process => {
+                    format!("HAProxy {status}: {}", check::message(&log_tail(setup), "no reason given"))
+                }
+            });
         }
         let mut is_hopeless = false;
         if let Some(worker) = loaded_worker(master) {
