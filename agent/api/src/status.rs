@@ -31,7 +31,7 @@ use baton_migration::MigrationStatus;
 use baton_placement::Ineligibility;
 use baton_protocol::quorum::Quorum;
 use baton_types::{
-    health::Condition,
+    health::{Condition, catalog},
     ids::{Incarnation, Index, Nanos, Role, VoterId},
 };
 
@@ -122,7 +122,7 @@ impl StatusReport {
     /// Describes what the last move of a group to its owner has skipped.
     pub fn skipped_preparations(&self, group: &str) -> Option<&str> {
         let owner = self.group(group)?.owner.as_ref()?;
-        let mut notes = self.conditions.iter().filter(|it| it.is(&baton_types::health::catalog::PREPARATION_SKIPPED));
+        let mut notes = self.conditions.iter().filter(|it| it.is(&catalog::PREPARATION_SKIPPED));
         notes.find(|it| it.subject.group() == Some(group) && it.is_on(owner)).map(|it| it.cause.as_str())
     }
 
@@ -157,7 +157,10 @@ impl StatusReport {
         let Some(migration) = self.migration.as_ref().filter(|_| member.liveness == Liveness::Alive) else {
             return false;
         };
-        if member.me { !migration.progress.is_finished() } else { migration.unfinished.contains(&member.name) }
+        let is_unfinished =
+            if member.me { !migration.progress.is_finished() } else { migration.unfinished.contains(&member.name) };
+        // The news that a member has finished can overtake its first report without the hold.
+        is_unfinished || self.conditions.iter().any(|it| it.is(&catalog::CUTOVER_HOLD) && it.is_on(&member.name))
     }
 
     /// The group with this name.

@@ -408,7 +408,7 @@ fn a_standby_is_not_compared_with_an_owner_that_reloads() {
 
 #[test]
 fn a_cutover_holds_a_standby_without_a_warning_until_that_member_has_finished() {
-    let level = |unfinished: &[&str]| {
+    let level = |unfinished: &[&str], has_hold: bool| {
         let progress = Progress::initial(Side::Baton);
         let migration = serde_json::json!({
             "old_daemon": "keepalived", "trial": false, "progress": progress, "unfinished": unfinished,
@@ -418,9 +418,11 @@ fn a_cutover_holds_a_standby_without_a_warning_until_that_member_has_finished() 
             r.groups[0].candidates.clear();
             r.groups[0].obstacles.insert("v2".into(), vec![Ineligibility::StartingOrStopping, Ineligibility::Unready]);
             r.conditions = vec![Problem::reported(catalog::NO_FORWARDING.on_machine("v2", "cannot forward"), "v2")];
+            let hold = catalog::CUTOVER_HOLD.about(Subject::Group("web".into()), "takes no group").on("v2");
+            r.conditions.extend(has_hold.then(|| Problem::reported(hold, "v2")));
             r.migration = serde_json::from_value(migration.clone()).unwrap();
         });
         health.level()
     };
-    assert_eq!([level(&["v2"]), level(&[])], [Level::Ok, Level::Degraded]);
+    assert_eq!([level(&["v2"], false), level(&[], true), level(&[], false)], [Level::Ok, Level::Ok, Level::Degraded]);
 }
