@@ -25,11 +25,14 @@ pub const STDERR_PRIORITY: i32 = 2;
 /// Allocations of at least this size are returned to the kernel when they are freed.
 #[cfg(target_env = "gnu")]
 const MMAP_THRESHOLD_BYTES: libc::c_int = 512 << 10;
+/// More arenas than the agent has threads. By default, glibc has eight per CPU.
+#[cfg(target_env = "gnu")]
+const ARENAS_MAX: libc::c_int = 64;
 
 /// The nice value of a time-critical thread that cannot have a real-time priority.
 const FALLBACK_NICE: i32 = -20;
 /// The address space that must remain lockable. The limit also counts stacks and arenas that are never touched.
-const LOCKABLE_BYTES: usize = 2 << 30;
+const LOCKABLE_BYTES: usize = 6 << 30;
 
 /// Gives the calling thread a SCHED_FIFO priority. Threads and processes that it starts do not
 /// inherit it.
@@ -132,12 +135,15 @@ pub fn set_priority(thread: rustix::thread::Pid, priority: i32) {
 /// Locks current and future mappings as they are touched, so that no page fault waits for a disk
 /// (mlockall(2)).
 pub fn lock_memory() -> io::Result<()> {
-    // By default, glibc raises this threshold to the largest block ever freed and retains smaller
-    // ones. A Raft log segment read at startup would then stay locked forever.
     #[cfg(target_env = "gnu")]
     // SAFETY: mallopt takes only integers.
     unsafe {
+        // By default, glibc raises this threshold to the largest block ever freed and retains smaller
+        // ones. A Raft log segment read at startup would then stay locked forever.
         libc::mallopt(libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
+        // A locked arena never shrinks. With too few of them, short-lived threads visit each in turn and
+        // leave their peak in all. With enough, such a thread reuses the arena of its predecessor.
+        libc::mallopt(libc::M_ARENA_MAX, ARENAS_MAX);
     }
     // MCL_ONFAULT keeps untouched stacks and arenas out of the resident set.
     // SAFETY: mlockall takes only flags.
