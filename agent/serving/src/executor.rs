@@ -61,7 +61,7 @@ use tracing::error;
 pub use self::{
     benchmark::{StackTiming, measure_stack},
     desired::{AdminMode, DesiredState, Stage},
-    jobs::{Action, Job, Report, Ticket},
+    jobs::{Action, INTERRUPTED, Job, Report, Ticket},
     slot::{Policy, Slot},
     stack::{AddressSource, Stack},
     verification::Evidence,

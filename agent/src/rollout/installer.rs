@@ -39,7 +39,7 @@ use baton_rollout::{
     store,
 };
 use baton_serving::{
-    executor::Job,
+    executor::{INTERRUPTED, Job},
     node::{Snapshot, in_time},
 };
 
@@ -47,6 +47,9 @@ use baton_serving::{
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// See [`ResourceReload::IfStartedSoon`].
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often an interrupted reload is repeated. One move can interrupt it three times: when the drain
+/// begins, when the group stops, and when it returns.
+const INTERRUPTIONS_MAX: usize = 10;
 
 pub(super) type Installer = installer::Installer<Option<FileVersion>, Baseline>;
 type Outcome = installer::Outcome<Option<FileVersion>, Baseline>;
@@ -214,6 +217,11 @@ impl<'a> Attempt<'a> {
     }
 }
 
+/// The answer of a node is text, because it may cross the network.
+fn is_interruption(error: &anyhow::Error) -> bool {
+    error.to_string().ends_with(INTERRUPTED)
+}
+
 fn compare<T: PartialEq>(running: T, wanted: T) -> AgentConfiguration {
     if running == wanted { AgentConfiguration::Current } else { AgentConfiguration::Outdated }
 }
@@ -260,49 +268,55 @@ impl Rollouts {
     }
 
     async fn reload_resources(&self, service: &AdminService, config: &Config, reloads: Vec<Reload>) -> Result<()> {
-        for Reload { group, resource, effect } in reloads {
-            if effect == FileEffect::Immediate {
-                continue;
-            }
-            let snapshot = in_time(self.node.snapshot()).await?;
-            let state = snapshot.core.state();
-            let user = FileUser {
-                is_managed: state.groups.contains_key(&group) && !state.unmanaged(&group).contains(&resource),
-                runs_on_standbys: config
-                    .shared
-                    .groups
-                    .get(&group)
-                    .is_some_and(|group| group.runs_on_standbys(&resource)),
-                is_owned_here: snapshot.owned_epoch(&group).is_some(),
-                group_has_started: snapshot.core.is_running(&group),
-            };
-            match user.reload() {
-                ResourceReload::Skip => continue,
-                ResourceReload::Now => {}
-                ResourceReload::IfStartedSoon => {
-                    let has_started = self.node.wait_for(|snapshot| snapshot.core.is_running(&group));
-                    if timeout(ADOPTION_TIMEOUT, has_started).await.is_err() {
-                        continue;
-                    }
+        for reload in reloads.iter().filter(|reload| reload.effect != FileEffect::Immediate) {
+            let mut result = self.reload_resource(service, config, reload).await;
+            // A move or a failover says nothing about the change, and must not cause its revert.
+            for _ in 0..INTERRUPTIONS_MAX {
+                if result.as_ref().is_err_and(is_interruption) {
+                    result = self.reload_resource(service, config, reload).await;
                 }
             }
-            let request = |step| {
-                service.resource_request(ResourceRequest::Reload {
-                    group: group.clone(),
-                    resource: resource.clone(),
-                    node: config.this.id,
-                    step,
-                })
-            };
-            if effect == FileEffect::ReloadIfSupported
-                && let Err(error) = request(ReloadStep::Validate).await
-            {
-                info!(%group, resource, %error, "resource was not reloaded");
-            } else {
-                request(ReloadStep::Apply).await?;
-            }
+            result?;
         }
         Ok(())
+    }
+
+    /// Reloads a resource if it runs on this node now.
+    async fn reload_resource(&self, service: &AdminService, config: &Config, reload: &Reload) -> Result<()> {
+        let Reload { group, resource, effect } = reload;
+        let snapshot = in_time(self.node.snapshot()).await?;
+        let state = snapshot.core.state();
+        let user = FileUser {
+            is_managed: state.groups.contains_key(group) && !state.unmanaged(group).contains(resource),
+            runs_on_standbys: config.shared.groups.get(group).is_some_and(|group| group.runs_on_standbys(resource)),
+            is_owned_here: snapshot.owned_epoch(group).is_some(),
+            group_has_started: snapshot.core.is_running(group),
+        };
+        match user.reload() {
+            ResourceReload::Skip => return Ok(()),
+            ResourceReload::Now => {}
+            ResourceReload::IfStartedSoon => {
+                let has_started = self.node.wait_for(|snapshot| snapshot.core.is_running(group));
+                if timeout(ADOPTION_TIMEOUT, has_started).await.is_err() {
+                    return Ok(());
+                }
+            }
+        }
+        let request = async |step| {
+            let (group, resource) = (group.clone(), resource.clone());
+            service.resource_request(ResourceRequest::Reload { group, resource, node: config.this.id, step }).await?;
+            anyhow::Ok(())
+        };
+        if *effect == FileEffect::ReloadIfSupported
+            && let Err(error) = request(ReloadStep::Validate).await
+        {
+            if is_interruption(&error) {
+                return Err(error);
+            }
+            info!(%group, resource, %error, "resource was not reloaded");
+            return Ok(());
+        }
+        request(ReloadStep::Apply).await
     }
 
     /// Returns the complete bundle of the last of these revisions, with its hash.

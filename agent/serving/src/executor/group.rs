@@ -203,11 +203,9 @@ impl GroupReconciler {
             }
             Job::Operate { resource, action, ticket, .. } => {
                 let answer = if is_stale { None } else { admin::operate(group, inbox, &resource, action).await };
-                let interrupted =
-                    || Err("the group was moved or stopped in the meantime; run the command again".to_owned());
                 services::update(group);
                 group.report_run();
-                group.report(Report::Answer(ticket, answer.unwrap_or_else(interrupted)));
+                group.report(Report::Answer(ticket, answer.unwrap_or_else(|| Err(super::INTERRUPTED.to_owned()))));
             }
             Job::Cleanup(_, resource) => {
                 admin::forget_failures(group, resource.as_deref());
@@ -257,7 +255,10 @@ impl GroupReconciler {
         }
         let Self { group, inbox, .. } = self;
         self.outgoing.resend_handover(group);
-        self.addresses.repeat_announcement(group);
+        // After an interrupted job, the group may already have another owner.
+        if !inbox.has_changed() {
+            self.addresses.repeat_announcement(group);
+        }
         // The monitor operations can take long, and change what is known.
         services::update(group);
         self.monitor.run_due(group, inbox).await;

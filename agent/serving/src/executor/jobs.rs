@@ -69,6 +69,9 @@ pub enum Action {
     Replica(baton_resources::ReplicaOperation),
 }
 
+/// The answer to a [`Job::Operate`] that a change of the group's stage has cut short. The resource has not failed.
+pub const INTERRUPTED: &str = "the group was moved or stopped in the meantime; run the command again";
+
 /// Identifies an operator's request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket {
