@@ -111,6 +111,8 @@ fn perform(action: host::Action, context: &mut Context<'_>) {
             };
             context.act(Action::Mark(context.now, mark));
         }
+        // The group has moved during the probe.
+        host::Action::LogProbe(note) if context.snapshot.owned_epoch(&note.group) != Some(note.epoch) => {}
         host::Action::LogProbe(ProbeNote { group, epoch, by, problems }) => {
             let probed_by = context.snapshot.name(by);
             if problems.is_empty() {

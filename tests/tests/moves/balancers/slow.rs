@@ -35,6 +35,37 @@ fn a_slow_load_fails_no_change_and_no_move() -> Result<()> {
 }
 
 #[test]
+fn a_move_during_the_reload_does_not_revert_a_change() -> Result<()> {
+    let pair = slow_pair("slow-moved", 6, "")?;
+    let apply = "echo /new >/run/new; baton config apply --yes --file /var/lib/haproxy/blocked.acl=/run/new";
+    pair.run("lb1", &format!("(set +e; {apply}; echo exit $?) </dev/null >/run/apply.log 2>&1 &"))?;
+    pair.await_output("lb1", "cat /run/apply.log", "lb2: revision 1 is in effect")?;
+    pair.await_output("lb1", "journalctl -u haproxy", "Reloading HAProxy")?;
+    pair.run("lb1", "baton move web --no-drain")?;
+    pair.await_output("lb1", "cat /run/apply.log", "exit ")?;
+    let output = pair.run("lb1", "cat /run/apply.log")?;
+    ensure!(output.contains("exit 0"), "{output}");
+    pair.run("lb2", "baton move web --no-drain")?;
+    pair.await_service("lb1")?;
+    ensure!(pair.https("/new")?.ends_with("403"));
+    let journal = pair.run("lb1", "journalctl -u baton")?;
+    ensure!(!journal.contains("gratuitous ARP") && !journal.contains("may be unreachable"), "{journal}");
+    Ok(())
+}
+
+#[test]
+fn a_unit_that_exits_while_it_loads_is_reported_with_its_journal() -> Result<()> {
+    let pair = slow_pair("slow-exit", 6, "")?;
+    pair.run("lb2", "systemctl stop baton; systemctl stop haproxy; systemctl start --no-block haproxy")?;
+    pair.run("lb2", "systemctl start --no-block --job-mode=ignore-dependencies baton")?;
+    pair.await_output("lb2", "journalctl -u baton | grep -c 'INFO lease acquired'", "2")?;
+    pair.run("lb2", "systemctl kill -s KILL haproxy")?;
+    let journal = pair.await_output("lb2", "journalctl -u baton", "see `journalctl -u haproxy")?;
+    ensure!(!journal.contains("no reason given"), "{journal}");
+    Ok(())
+}
+
+#[test]
 fn a_slow_restart_moves_the_group_unless_a_notify_script_has_caused_it() -> Result<()> {
     let pair = slow_pair("slow-restart", 16, &on_takeover("systemctl restart --no-block haproxy; sleep 1"))?;
     assert_takeover_comes_to_rest(&pair)?;
