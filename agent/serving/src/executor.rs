@@ -70,7 +70,7 @@ use self::{
     group::GroupReconciler,
     inbox::{Inbox, Outbox},
 };
-use crate::peer_message::HandoverInbox;
+use crate::{node::CutoverCheck, peer_message::HandoverInbox};
 use baton_cluster::{command::ReceiveFailure, ids::Epoch, ids::GroupId, settings::MIGRATIONS_PER_NODE_MAX};
 use baton_host::{realtime, workers};
 use baton_kernel::{Flow, KernelError};
@@ -87,8 +87,6 @@ pub type FlowSource = Arc<dyn Fn(u32) -> Result<Vec<Flow>, KernelError> + Send +
 
 /// Returns whether this node holds its lease.
 pub type LeaseCheck = Box<dyn Fn() -> bool + Send>;
-/// Returns whether another daemon gets the groups back, as they are, if they fail to start.
-pub type CutoverCheck = Box<dyn Fn() -> bool + Send>;
 
 /// For a group whose gate is closed, returns its next epoch and how many packets the gate has refused.
 pub type ClosedGate = Box<dyn Fn(&GroupId) -> Option<(Epoch, u64)> + Send>;
@@ -104,7 +102,8 @@ pub struct ExecutorContext {
     pub drains: Option<crate::drains::Drains>,
     pub holds_lease: LeaseCheck,
     pub closed_gate: ClosedGate,
-    pub is_in_cutover: CutoverCheck,
+    /// Whether another daemon gets the groups back, as they are, if they fail to start.
+    pub may_return_groups: CutoverCheck,
     /// The groups that the previous agent handed over. Their running resources are not stopped.
     pub adopted: BTreeSet<GroupId>,
     /// The number of groups with exclusive resources that may start concurrently.
@@ -122,7 +121,7 @@ struct SharedContext {
     drains: Option<crate::drains::Drains>,
     holds_lease: LeaseCheck,
     closed_gate: ClosedGate,
-    is_in_cutover: CutoverCheck,
+    may_return_groups: CutoverCheck,
     starts: Semaphore,
     resets: Semaphore,
     migrations: Semaphore,
@@ -159,7 +158,7 @@ impl Executor {
             drains: context.drains,
             holds_lease: context.holds_lease,
             closed_gate: context.closed_gate,
-            is_in_cutover: context.is_in_cutover,
+            may_return_groups: context.may_return_groups,
             starts: Semaphore::new(context.max_concurrent_starts),
             resets: Semaphore::new(CONCURRENT_RESETS),
             migrations: Semaphore::new(MIGRATIONS_PER_NODE_MAX),

@@ -215,6 +215,10 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
             let migration = migration.clone();
             move || migration.as_ref().is_some_and(|it| it.may_return_groups())
         }),
+        is_in_cutover: Arc::new({
+            let migration = migration.clone();
+            move || migration.as_ref().is_some_and(|it| it.is_in_progress())
+        }),
         event_inbox,
         rollout_inbox,
         node: node.clone(),

@@ -40,6 +40,8 @@ fn a_move_that_would_not_last_is_refused_or_announced() -> Result<()> {
     site.await_output("lb1", "baton events", "start web@1")?;
     site.run("lb1", "baton cutover --yes")?;
     site.expect("lb1", "baton events", 0, "only simulated in the trial")?;
+    // lb2 leaves the trial first, and must not conclude that the link to lb1 is filtered.
+    site.expect("lb2", "journalctl -u baton | grep 'forwarding tunnel'", 1, "")?;
 
     let client = Client::start(&site, VIP, "lb1")?;
     site.expect("lb2", "systemctl stop nginx; baton move web", 3, "a check fails there (nginx)")?;

@@ -56,6 +56,21 @@ fn a_drain_survives_a_new_filter_and_a_move_without_any_path_needs_force() -> Re
 }
 
 #[test]
+fn a_vip_that_only_one_node_has_installed_is_not_taken_for_a_filter() -> Result<()> {
+    on_site(&[OneInterface], Product::NetworkPair, |exercise, owner| {
+        wait_for_forwarding(exercise, "direct")?;
+        // The nodes probe a VIP of the group whose name comes first.
+        append(exercise, owner, "[[group]]\nname = \"a\"\n[[group.vip]]\naddress = \"192.0.2.177/24\"")?;
+        exercise.command(owner, &["config", "apply", "--yes", "--settle", "5s"])?;
+        for node in &exercise.scene.lab.nodes {
+            let links = String::from_utf8(node.ns.command("ip").args(["-brief", "link"]).output()?.stdout)?;
+            ensure!(!links.lines().any(|link| link.starts_with("baton")), "{} has a tunnel:\n{links}", node.name);
+        }
+        wait_for_forwarding(exercise, "direct")
+    })
+}
+
+#[test]
 fn a_link_that_loses_large_packets_is_not_used() -> Result<()> {
     on_site(&[], Product::WithArbiter, |exercise, owner| {
         filter(exercise, "iifname { lb1.bp0, lb2.bp0 } meta length > 1400 ip daddr 192.0.2.0/24 drop")?;

@@ -81,7 +81,7 @@ pub fn measure_stack(resources: usize, rounds: u64, realtime: bool) -> anyhow::R
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
         closed_gate: Box::new(|_| None),
-        is_in_cutover: Box::new(|| false),
+        may_return_groups: Arc::new(|| false),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 1,
         realtime,

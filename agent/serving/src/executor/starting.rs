@@ -239,10 +239,10 @@ async fn bring_up(
             return None;
         };
         let Some((at, error)) = failed.first() else { return Some(Ok(())) };
-        if (shared.is_in_cutover)() {
+        if (shared.may_return_groups)() {
             // A repair would remove the addresses with which the old daemon has served until now.
             group.report_progress();
-            inbox.run_cancellable(CancelOn::Stop, poll_until(|| !(shared.is_in_cutover)())).await?;
+            inbox.run_cancellable(CancelOn::Stop, poll_until(|| !(shared.may_return_groups)())).await?;
         }
         let repair = observe_failure(group, *at).repair();
         if let Err(reason) = permit_restart(group, *at, repair, &error.to_string()) {

@@ -158,7 +158,7 @@ pub(super) fn executor_context(history: History) -> (ExecutorContext, UnboundedR
         flows: Arc::new(|_| Ok(Vec::new())),
         holds_lease: Box::new(|| true),
         closed_gate: Box::new(|_| None),
-        is_in_cutover: Box::new(|| false),
+        may_return_groups: Arc::new(|| false),
         adopted: BTreeSet::new(),
         max_concurrent_starts: 4,
         realtime: false,

@@ -98,7 +98,6 @@ impl Groups {
         let stacks = parts.stacks.build_all(&active.config, &active.withheld)?;
         let isolator = Isolator::start(&stacks, &adopted)?;
         let tables = kernel.tables();
-        let is_in_cutover = Arc::clone(&parts.may_return_groups);
         VipLifetimes { store: parts.store.clone(), tables: kernel.tables(), node: node.clone() }.start()?;
         let context = ExecutorContext {
             adopted,
@@ -109,7 +108,7 @@ impl Groups {
             flows: Arc::new(move |slot| kernel.recent_flows(slot)),
             holds_lease: Box::new(move || tables.lease_end() > clock::now()),
             closed_gate: closed_gate(parts),
-            is_in_cutover: Box::new(move || is_in_cutover()),
+            may_return_groups: Arc::clone(&parts.may_return_groups),
             max_concurrent_starts: active.config.this.max_concurrent_starts,
             realtime: active.config.this.realtime,
         };

@@ -19,10 +19,10 @@ use arc_swap::ArcSwap;
 
 use self::{
     probe::ProbeSender,
-    proof::{PathProof, Reading, Verdict, Verdicts},
+    proof::{PathProof, PeerVips, Reading, Verdict, Verdicts},
     tunnel::Tunnel,
 };
-use crate::node::NodeHandle;
+use crate::node::{CutoverCheck, NodeHandle};
 use baton_cluster::{ids::VoterId, time::Instant};
 use baton_config::Config;
 use baton_ebpf::{
@@ -51,6 +51,7 @@ pub struct Plan {
     pub tunnel_link: Option<usize>,
     /// Whether the peer's version reads frames with offloads from the tunnel.
     pub takes_offloads: bool,
+    pub has_other_configuration: bool,
     pub client_mtu: u32,
     /// An IPv4 and an IPv6 VIP that both nodes may serve.
     pub vips: [Option<IpAddr>; 2],
@@ -77,7 +78,12 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    pub fn start(config: &Config, tables: Arc<Tables>, node: NodeHandle) -> io::Result<Arc<Self>> {
+    pub fn start(
+        config: &Config,
+        tables: Arc<Tables>,
+        node: NodeHandle,
+        is_in_cutover: CutoverCheck,
+    ) -> io::Result<Arc<Self>> {
         let wake = Wakeup::new()?;
         let shared = Arc::new(Self { plans: ArcSwap::default(), findings: ArcSwap::default(), wake });
         let mut worker = Worker {
@@ -88,6 +94,7 @@ impl Forwarder {
             proofs: BTreeMap::new(),
             tables,
             node,
+            is_in_cutover,
         };
         workers::FORWARDING.spawn(move || worker.run())?;
         Ok(shared)
@@ -114,6 +121,7 @@ struct Worker {
     proofs: BTreeMap<(VoterId, usize), (Option<Candidate>, PathProof)>,
     tables: Arc<Tables>,
     node: NodeHandle,
+    is_in_cutover: CutoverCheck,
 }
 
 impl Worker {
@@ -158,9 +166,17 @@ impl Worker {
         }
         let (_, proof) = entry;
         let counter = self.tables.steering().echoes(peer, path);
+        let peer_vips = if (self.is_in_cutover)() {
+            PeerVips::MayBeMissing
+        } else if plan.has_other_configuration {
+            PeerVips::MayDiffer
+        } else {
+            PeerVips::Same
+        };
         let reading = Reading {
             echoes: plan.vips.map(|vip| Some(echoes(counter, vip?.is_ipv6()))),
             acknowledgments: self.tables.peer(peer).links[link].ack_received.load(),
+            peer_vips,
         };
         proof.observe(now(), reading);
         if proof.begin_probe(now(), reading) {

@@ -7,7 +7,10 @@ use tokio::sync::mpsc;
 use tracing::{error, info};
 
 use super::{forwarding::Forwarder, gate_watch::GateWatch, state::NetworkState, steering::Steering};
-use crate::{configuration::active::ConfigStore, node::NodeHandle};
+use crate::{
+    configuration::active::ConfigStore,
+    node::{CutoverCheck, NodeHandle},
+};
 use baton_cluster::{command::GateRole, ids::GroupId};
 use baton_host::{address_book, clock, repeats::LogThrottle};
 use baton_kernel::{Interface, Kernel, Tables, interfaces::Interfaces};
@@ -49,6 +52,7 @@ impl NetworkMonitor {
         interfaces: &Interfaces,
         kernel: &Arc<Kernel>,
         node: &NodeHandle,
+        is_in_cutover: CutoverCheck,
     ) -> anyhow::Result<Self> {
         let (config, watch) = (store.config(), Watch::open()?);
         let network = Arc::new(NetworkState::new(&config, kernel.gated_interfaces().as_deref(), &watch));
@@ -58,7 +62,8 @@ impl NetworkMonitor {
         let gate_watch = Arc::new(GateWatch::start(Arc::clone(kernel), backplane, store.clone(), node.clone(), moves)?);
         let backplane: Vec<String> = interfaces.links.iter().map(|interface| interface.name.clone()).collect();
         let can_steer = kernel.acknowledges_heartbeats() && !interfaces.client_interfaces.is_empty();
-        let forwarder = if can_steer { Some(Forwarder::start(&config, kernel.tables(), node.clone())?) } else { None };
+        let forwarder =
+            can_steer.then(|| Forwarder::start(&config, kernel.tables(), node.clone(), is_in_cutover)).transpose()?;
         let mut steering = Steering::new(config.this.id, forwarder);
         steering.configure(&config, &network, &backplane);
         let links = Rc::new(RefCell::new(Links { network, steering, backplane }));

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 use tracing::info;
@@ -29,7 +29,7 @@ use baton_cluster::{
 };
 use baton_config::{Config, Voter};
 use baton_ebpf::path_probe::TUNNEL;
-use baton_kernel::{PeerPath, Tables};
+use baton_kernel::{PeerPath, PeerView, Tables};
 use baton_netlink::{address::share_network, link};
 
 /// Why packets cannot be steered.
@@ -165,13 +165,17 @@ impl Steering {
         let findings = forwarder.findings.load();
         let mut mask = 0;
         for peer in &self.peers {
-            let returns_probes = tables.peer_view(peer.id).returns_probes;
+            let PeerView { returns_probes, digest, .. } = tables.peer_view(peer.id);
             for (number, link) in peer.links.iter().enumerate() {
                 tables.steering().set_needs_proof(peer.id, number, returns_probes || !link.is_adjacent);
             }
             let links = self.rank_links(peer, heartbeats, quality);
             let is_earlier = core.report_of(peer.id).map(|report| report.protocol < Protocol::LATE_SYNS);
-            let plan = Plan { takes_offloads: is_earlier == Some(false), ..self.plan(peer, &links, tables) };
+            let plan = Plan {
+                takes_offloads: is_earlier == Some(false),
+                has_other_configuration: digest != heartbeats.digest.load(Relaxed),
+                ..self.plan(peer, &links, tables)
+            };
             let is_probed = returns_probes && peer.vips != [None; 2];
             forwarder.set_plan(peer.id, if is_probed { plan } else { Plan::default() });
             let (state, path) =

@@ -114,11 +114,16 @@ pub struct Parts {
     pub recorder: Recorder,
     pub formation: Formation,
     /// Whether a cutover may give the groups back to the old daemon.
-    pub may_return_groups: Arc<dyn Fn() -> bool + Send + Sync>,
+    pub may_return_groups: CutoverCheck,
+    /// Whether a cutover or its rollback is in progress.
+    pub is_in_cutover: CutoverCheck,
     pub event_inbox: mpsc::Sender<(VoterId, EventMessage)>,
     pub rollout_inbox: mpsc::Sender<(VoterId, RolloutMessage)>,
     pub node: NodeHandle,
 }
+
+/// Asks about the present state of a cutover.
+pub type CutoverCheck = Arc<dyn Fn() -> bool + Send + Sync>;
 
 /// Starts the core thread, which sends its result to `exit`.
 pub fn spawn(parts: Parts, inbox: Inbox, exit: oneshot::Sender<anyhow::Result<Exit>>) -> io::Result<JoinHandle<()>> {
@@ -143,7 +148,7 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
     let active = store.active();
     let adopting = restart_helper.is_some();
     let config = &active.config;
-    let monitor = NetworkMonitor::open(store, &parts.interfaces, kernel, handle)?;
+    let monitor = NetworkMonitor::open(store, &parts.interfaces, kernel, handle, Arc::clone(&parts.is_in_cutover))?;
     let gates = active.slots.iter().map(|(group, slot)| (group.clone(), kernel.tables().gates().state(slot)));
     let adopted: BTreeMap<_, _> = gates.filter(|(_, (_, role))| adopting && *role != GateRole::Closed).collect();
     parts

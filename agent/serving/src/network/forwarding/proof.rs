@@ -33,6 +33,16 @@ pub fn choose(links: impl Iterator<Item = usize> + Clone, verdicts: &Verdicts) -
     [Verdict::Works, Verdict::Untested].into_iter().find_map(first_with)
 }
 
+/// What is known about the peer's VIPs. Its kernel returns only the probes to one of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PeerVips {
+    Same,
+    /// The peer has another configuration. That may last, so an untested path must still get a verdict.
+    MayDiffer,
+    /// During a cutover or its rollback, the peer may run as a trial, which has no VIPs.
+    MayBeMissing,
+}
+
 /// The kernel's counters for one path.
 #[derive(Clone, Copy, Debug)]
 pub struct Reading {
@@ -40,6 +50,7 @@ pub struct Reading {
     pub echoes: [Option<u32>; 2],
     /// The heartbeats that the peer has acknowledged on the same link.
     pub acknowledgments: u64,
+    pub peer_vips: PeerVips,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -98,7 +109,13 @@ impl PathProof {
             return;
         }
         // A peer that is paused or cut off returns nothing, which says nothing about filters.
-        if reading.acknowledgments != before.acknowledgments {
+        let is_peer_present = reading.acknowledgments != before.acknowledgments;
+        let is_echo_expected = match reading.peer_vips {
+            PeerVips::Same => true,
+            PeerVips::MayDiffer => self.verdict != Verdict::Works,
+            PeerVips::MayBeMissing => false,
+        };
+        if is_peer_present && is_echo_expected {
             self.lost = self.lost.saturating_add(1);
         }
         if self.lost < self.lost_max {
@@ -143,6 +160,7 @@ mod tests {
         LosesEverySecondProbe,
         FiltersIpv6,
         PeerIsPaused,
+        PeerLacksVip,
     }
 
     struct Simulation {
@@ -154,7 +172,7 @@ mod tests {
 
     impl Simulation {
         fn new() -> Self {
-            let reading = Reading { echoes: [Some(7); 2], acknowledgments: 0 };
+            let reading = Reading { echoes: [Some(7); 2], acknowledgments: 0, peer_vips: PeerVips::Same };
             Self { proof: PathProof::of_link(), now: Instant::BOOT, reading, probes: 0 }
         }
 
@@ -170,7 +188,7 @@ mod tests {
                         Network::Open => 2,
                         Network::LosesEverySecondProbe => 2 * (self.probes % 2) as usize,
                         Network::FiltersIpv6 => 1,
-                        Network::PeerIsPaused => 0,
+                        Network::PeerIsPaused | Network::PeerLacksVip => 0,
                     };
                     self.reading.echoes.iter_mut().flatten().take(families).for_each(|count| *count += 1);
                 }
@@ -195,6 +213,25 @@ mod tests {
             assert_eq!(simulation.run(Network::FiltersIpv6, random.random_range(1..200)), [Fails]);
             assert_eq!(simulation.run(Network::Open, 31), [Fails, Works]);
         }
+    }
+
+    #[test]
+    fn a_peer_that_lacks_the_vip_for_a_while_does_not_make_a_path_fail() {
+        let mut simulation = Simulation::new();
+        simulation.reading.peer_vips = PeerVips::MayBeMissing;
+        assert_eq!(simulation.run(Network::PeerLacksVip, 60), [Untested]);
+        assert_eq!(simulation.run(Network::Open, 1), [Untested, Works]);
+        simulation.reading.peer_vips = PeerVips::MayDiffer;
+        assert_eq!(simulation.run(Network::PeerLacksVip, 60), [Works]);
+        simulation.reading.peer_vips = PeerVips::Same;
+        assert_eq!(simulation.run(Network::FiltersIpv6, 4), [Works, Fails]);
+    }
+
+    #[test]
+    fn a_new_agent_finds_a_filter_although_its_peer_has_another_configuration() {
+        let mut simulation = Simulation::new();
+        simulation.reading.peer_vips = PeerVips::MayDiffer;
+        assert_eq!(simulation.run(Network::FiltersIpv6, 1), [Untested, Fails]);
     }
 
     #[test]
