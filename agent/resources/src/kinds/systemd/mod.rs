@@ -43,6 +43,8 @@ use baton_host::{lock, process::ExitReason, tasks};
 const INNER_TIMEOUT_PERCENT: u32 = 95;
 /// The share of the stop timeout that `systemctl` gets if the bus fails.
 const SYSTEMCTL_PERCENT: u32 = 40;
+/// The share of the stop timeout for which a stop lets a start finish.
+const START_GRACE_PERCENT: u32 = 10;
 /// One D-Bus request may take an operation's timeout divided by this.
 const BUS_TIMEOUT_DIVISOR: u32 = 8;
 pub const SYSTEMCTL: &str = "/usr/bin/systemctl";
@@ -220,7 +222,7 @@ impl Systemd {
         let limit = shared.common.timeouts.stop * INNER_TIMEOUT_PERCENT / 100;
         let deadline = Instant::now() + limit;
         let by_bus = async {
-            let state = shared.state().await?;
+            let state = shared.state_after_start().await?;
             if state.is_stopped() { Ok(()) } else { shared.bus.stop(&shared.unit, deadline).await }
         };
         let unreachable = match by_bus.await {
@@ -295,6 +297,19 @@ impl UnitHandle {
             *lock(&self.cgroup) = Some(state.control_group.clone());
         }
         Ok(state)
+    }
+
+    /// Lets a start that has begun finish, within a limit. Some servers, such as MariaDB, hang if they are
+    /// told to stop while they start.
+    async fn state_after_start(&self) -> Result<UnitState, BusError> {
+        let is_activating = |state: &UnitState| state.is_starting() && state.active == "activating";
+        let state = self.state().await?;
+        if !is_activating(&state) {
+            return Ok(state);
+        }
+        let limit = self.common.timeouts.stop * START_GRACE_PERCENT / 100;
+        timeout(limit, self.bus.watch(&self.unit, |state| !is_activating(state))).await.unwrap_or(Ok(()))?;
+        self.state().await
     }
 
     /// Returns the processes in the unit's cgroup. A missing cgroup has none.

@@ -184,7 +184,7 @@ fn units_are_started_watched_adopted_and_stopped() {
         done(again.stop(&context(1))).await.unwrap();
         assert!(machine.pids("again.service").is_empty());
 
-        // A stop cancels the job of a cancelled start.
+        // A stop cancels the job of a cancelled start that does not finish.
         let mut slow = machine.resource("slow.service");
         tokio::select! {
             done = done(slow.start(&context(1))) => panic!("the unit should never become ready: {done:?}"),
@@ -235,6 +235,28 @@ fn units_are_started_watched_adopted_and_stopped() {
         assert_eq!(done(good.readiness()).await, Ok(Readiness::Ready));
         assert!(good.warned, "an enabled unit should cause a warning");
         assert!(machine.events.lock().unwrap().is_empty(), "{:?}", machine.events);
+    });
+}
+
+#[test]
+fn a_stop_lets_a_short_start_finish() {
+    let machine = Machine::boot("starting");
+    // The start waits for one file, and leaves another if it has not been interrupted.
+    let unit = "[Unit]\nDefaultDependencies=no\n[Service]\nType=oneshot\nRemainAfterExit=yes\n\
+                ExecStart=/bin/sh -c 'until [ -e /run/go ]; do sleep 0.02; done; touch /run/started'\n";
+    machine.units(&[("starting.service", unit)]);
+    machine.ctl(&["start", "--no-block", "starting.service"]);
+    block_on(async {
+        let mut starting = machine.resource("starting.service");
+        Arc::get_mut(&mut starting.shared).unwrap().common.timeouts.stop = Duration::from_secs(600);
+        until(|| !machine.pids("starting.service").is_empty()).await;
+        let release = async {
+            sleep(Duration::from_millis(500)).await;
+            fs::write(machine.root().join("run/go"), "").unwrap();
+        };
+        tokio::join!(done(starting.stop(&context(1))), release).0.unwrap();
+        assert!(machine.root().join("run/started").exists());
+        assert_eq!(done(starting.probe()).await, Ok(Health::Stopped));
     });
 }
 
