@@ -68,6 +68,10 @@ fn the_status_reports_what_keepalived_did_while_the_nodes_were_separated() -> Re
 #[test]
 fn an_agent_that_serves_reports_keepalived_and_corrects_its_last_notification() -> Result<()> {
     let site = Site::pair("rival")?;
+    // keepalived does not wait for its last script, which systemd could otherwise kill before it has run.
+    let unit = "/etc/systemd/system/keepalived.service.d";
+    site.run("lb1", &format!("mkdir -p {unit}; printf '[Service]\\nKillMode=process' >{unit}/script.conf"))?;
+    site.run("lb1", "systemctl daemon-reload")?;
     site.start_keepalived(&instance("web", 51, "192.0.2.10/24", NOTIFY))?;
     site.run("lb2", "systemctl stop keepalived")?;
     let import = "baton import keepalived lb1=/etc/keepalived/keepalived.conf --priority lb2=100 --tie-breaker network";
