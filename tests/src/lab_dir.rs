@@ -12,7 +12,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Mutex, MutexGuard, Once, PoisonError,
-        atomic::{AtomicI32, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -242,6 +242,14 @@ pub fn start_time(pid: u32) -> Option<u64> {
 }
 
 static WAKE: AtomicI32 = AtomicI32::new(-1);
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+/// Never returns once a signal has begun to remove the labs, which then ends the process.
+pub(crate) fn halt_if_interrupted() {
+    while IS_INTERRUPTED.load(Ordering::SeqCst) {
+        std::thread::park();
+    }
+}
 
 extern "C" fn on_signal(signal: libc::c_int) {
     let byte = u8::try_from(signal).unwrap_or(0);
@@ -266,6 +274,7 @@ fn clean_up_on_signals() {
             // SAFETY: The read end is never closed, and the buffer has the one byte that is
             // requested.
             while unsafe { libc::read(ends[0], std::ptr::from_mut(&mut byte).cast(), 1) } != 1 {}
+            IS_INTERRUPTED.store(true, Ordering::SeqCst);
             for path in live().drain(..) {
                 tear_down(&path, false);
             }

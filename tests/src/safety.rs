@@ -31,6 +31,8 @@ extern "C" fn exit_with_violation() {
 
 /// Records a violation, and returns it as an error so that the caller can stop.
 pub fn violation(what: impl Display) -> anyhow::Error {
+    // The removal of a lab detaches its gates, which says nothing about the product.
+    crate::lab_dir::halt_if_interrupted();
     eprintln!("SAFETY VIOLATION: {what}");
     RECORDED.call_once(|| {
         // SAFETY: the handler is a plain function that stays loaded until the process exits.
