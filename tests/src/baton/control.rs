@@ -75,7 +75,9 @@ pub(crate) fn is_converged(statuses: &[Value], members: usize) -> bool {
     // standby later than the others.
     let has_standby = |s: &Value| group(s)["candidates"].as_array().is_some_and(|c| !c.is_empty());
     let serves = statuses.iter().any(|s| s["node"] == owner && group(s)["serving_here"] == true && has_standby(s));
-    statuses.len() == members && is_converged && serves
+    // Until HAProxy has checked its servers on every node, a standby can briefly be worse than the owner.
+    let is_checked = statuses.iter().all(|s| !s.to_string().contains("are not checked yet"));
+    statuses.len() == members && is_converged && serves && is_checked
 }
 
 /// Returns the owner according to the status with the highest epoch.

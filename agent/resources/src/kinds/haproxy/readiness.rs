@@ -1,9 +1,6 @@
 //! Finds the frontends and backends of a running HAProxy that do not work.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
     response::{Info, Rows},
@@ -109,8 +106,8 @@ pub struct Findings {
     pub faults: Arc<Faults>,
     /// A backend whose state depends on servers that HAProxy has not checked yet.
     pub undecided: Option<String>,
-    /// The backends with too few servers.
-    short: BTreeSet<String>,
+    /// The backends with too few servers, and the description of each.
+    short: BTreeMap<String, String>,
 }
 
 impl Findings {
@@ -131,14 +128,17 @@ impl Findings {
             if up >= needed {
                 continue;
             }
-            if up + unchecked >= needed {
+            let text = if up + unchecked < needed {
+                format!("backend {name} has {up} of {wanted} servers up")
+            } else {
                 findings.undecided = Some(name.clone());
-                if before.is_some_and(|before| !before.short.contains(name)) {
-                    continue;
+                match before.map(|before| before.short.get(name)) {
+                    None => format!("the servers of backend {name} are not checked yet"),
+                    Some(Some(text)) => text.clone(),
+                    Some(None) => continue,
                 }
-            }
-            findings.short.insert(name.clone());
-            let text = format!("backend {name} has {up} of {wanted} servers up");
+            };
+            findings.short.insert(name.clone(), text.clone());
             backends.push(Shortfall { part: format!("backend {name}"), text });
         }
         let mut shortfalls = proxies.frontend_shortfalls();
@@ -222,10 +222,11 @@ mod tests {
         let broken = proxies("f,STOP", &[("b", "DOWN"), ("b", "INI"), ("c", "MAINT (resolution)"), ("d", "UP")]);
         let expected = [
             "frontend f is STOP and does not accept connections",
-            "backend b has 0 of 2 servers up",
+            "the servers of backend b are not checked yet",
             "backend c has 0 of 1 servers up",
         ];
         assert_eq!(problems(&broken, 1), expected);
+        assert_eq!(problems(&broken, 2)[1], "backend b has 0 of 2 servers up");
         assert_eq!(problems(&broken, 0).len(), 1);
         assert_eq!(problems(&proxies("", &[]), 1), ["HAProxy has no frontend"]);
     }
