@@ -263,18 +263,23 @@ impl Baton {
         self
     }
 
-    /// Returns the path of the `baton` binary: `BATON_BIN` if it is set, or else the binary in the
-    /// running executable's directory or its parent.
+    /// Returns the path of the `baton` binary: `BATON_BIN` if it is set, or else the binary that was
+    /// built with the running executable or lies next to it.
     pub fn binary() -> Result<PathBuf> {
         if let Some(path) = std::env::var_os("BATON_BIN") {
             let path = PathBuf::from(path);
             ensure!(path.is_file(), "BATON_BIN names {}, which is not a file", path.display());
             return Ok(path);
         }
-        let me = std::env::current_exe()?;
-        let dirs = me.ancestors().skip(1).take(2);
-        let found = dirs.map(|f| f.join("baton")).find(|f| f.is_file());
+        let beside = std::env::current_exe()?.with_file_name("baton");
+        let found = Some(Self::profile_dir().map_or(beside, |dir| dir.join("baton"))).filter(|f| f.is_file());
         found.context("cannot find the `baton` binary; run `cargo build --package baton`, or set BATON_BIN")
+    }
+
+    /// Returns the directory, such as `target/debug`, below which cargo has built the running executable.
+    pub fn profile_dir() -> Option<PathBuf> {
+        let program = std::env::current_exe().ok()?;
+        program.ancestors().find(|dir| dir.join(".cargo-lock").exists()).map(PathBuf::from)
     }
 
     /// Returns the directory of a voter's agent.

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use baton_host::clock;
 use baton_types::ids::Nanos;
 
-use crate::{gates, scene::Scene};
+use crate::{baton::Baton, gates, scene::Scene};
 
 /// Saves the evidence of a scene, and prints where it is.
 pub fn keep(scene: &mut Scene) {
@@ -24,9 +24,7 @@ pub fn keep(scene: &mut Scene) {
 
 /// Returns `test-logs` in cargo's target directory, or a temporary directory outside a build.
 fn parent_dir() -> PathBuf {
-    let program = env::current_exe().unwrap_or_default();
-    let profile_dir = program.ancestors().find(|dir| dir.join("deps").is_dir());
-    match profile_dir.and_then(Path::parent) {
+    match Baton::profile_dir().as_deref().and_then(Path::parent) {
         Some(target) => target.join("test-logs"),
         None => env::temp_dir().join("baton-test-logs"),
     }

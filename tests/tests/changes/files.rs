@@ -6,8 +6,9 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
+    baton::Baton,
     lock::Exclusive,
     scene::Scene,
     wait,
@@ -135,7 +136,7 @@ fn a_rollback_does_not_give_a_new_machine_the_files_of_the_old_one() -> Result<(
 #[test]
 fn a_kind_from_outside_the_registry_validates_and_reloads_its_files() -> Result<()> {
     let _lock = Exclusive::take()?;
-    let binary = std::env::current_exe()?.with_file_name("../examples/banner_kind");
+    let binary = Baton::profile_dir().context("the test was not built by cargo")?.join("examples/banner_kind");
     let site = WebSite::start("own-kind", agents().with_initial_binary(binary.clone()), "")?;
     let section = format!("[[group.resource]]\nname = \"motd\"\nkind = \"banner\"\ndir = '{}'\n", site.path(""));
     let new = draft(&site.scene, "new.toml", |text| format!("{text}\n{section}"))?;
