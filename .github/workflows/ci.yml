@@ -18,7 +18,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1.91-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v4
@@ -33,7 +33,7 @@ jobs:
     timeout-minutes: 90
     # The lab needs Debian's packages, network namespaces, loop devices and eBPF.
     container:
-      image: rust:1.91-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     strategy:
       fail-fast: false
@@ -60,7 +60,7 @@ jobs:
   site:
     runs-on: ubuntu-latest
     timeout-minutes: 15
-    container: rust:1.91-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:

@@ -182,8 +182,8 @@ pub fn acknowledge(words: &mut Words, key: [u64; 2], me: u8, incarnation: u64) {
 
 pub fn to_bytes(words: &Words) -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
-    for (chunk, word) in bytes.chunks_exact_mut(8).zip(words) {
-        chunk.copy_from_slice(&word.to_le_bytes());
+    for (chunk, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+        *chunk = word.to_le_bytes();
     }
     bytes
 }
@@ -194,8 +194,8 @@ pub fn from_bytes(bytes: &[u8]) -> Option<Words> {
         return None;
     }
     let mut words = [0; WORDS];
-    for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {
-        *word = u64::from_le_bytes(chunk.try_into().ok()?);
+    for (word, chunk) in words.iter_mut().zip(bytes.as_chunks().0) {
+        *word = u64::from_le_bytes(*chunk);
     }
     Some(words)
 }

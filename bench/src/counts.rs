@@ -25,7 +25,7 @@ impl Counts {
 impl fmt::Display for Counts {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
-        table.load_preset(UTF8_FULL_CONDENSED).set_header(["count", "measured", "at most", ""]);
+        table.load_style(UTF8_FULL_CONDENSED).set_header(["count", "measured", "at most", ""]);
         for Count { name, value, target } in &self.0 {
             let verdict = if value > target { "MISSED" } else { "met" };
             table.add_row([name, &format!("{value:.1}"), &target.to_string(), verdict]);

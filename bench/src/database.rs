@@ -114,7 +114,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         }
     }
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header([
+    table.load_style(UTF8_FULL_CONDENSED).set_header([
         "database",
         "manager",
         "fault",

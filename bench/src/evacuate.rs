@@ -63,7 +63,7 @@ fn measure(groups: usize, trials: usize) -> Result<Vec<u64>> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header(["groups", "VIPs", "median, ms", "max, ms", "per group, ms"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["groups", "VIPs", "median, ms", "max, ms", "per group, ms"]);
     let mut rows = Vec::new();
     for groups in GROUPS {
         let times = measure(groups, arguments.trials)?;

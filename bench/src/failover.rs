@@ -17,7 +17,7 @@ use baton_lab::{
     system,
     trial::{self, Expectation, Fault, TrialOptions},
 };
-use rand::{SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use rand::{rngs::SmallRng, seq::SliceRandom};
 
 use crate::{
     matrix::{Contender, Row},
@@ -61,7 +61,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let chosen = !arguments.systems.is_empty();
     let contenders = if chosen { arguments.systems.clone() } else { Contender::all() };
     let mut cells = Cells::new();
-    let mut random = SmallRng::from_os_rng();
+    let mut random = rand::make_rng::<SmallRng>();
     let rounds = arguments.trials.max(arguments.load_trials);
     for round in 0..rounds {
         let mut order = contenders.clone();

@@ -84,7 +84,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let busy = measure(&members, || connect(&scene, owner, 2 * span))?;
 
     let (mut table, mut rows, mut idle) = (Table::new(), Vec::new(), Vec::new());
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["role", "CPU, % of one core", "resident, MiB", "wake-ups/s", "frames/s"]);
     for (n, (role, machine)) in members.iter().enumerate() {
         let own: Vec<Usage> = trials.iter().map(|trial| trial[n]).collect();
@@ -173,7 +173,7 @@ fn connect(scene: &Scene, owner: usize, span: Duration) -> Result<()> {
 /// Returns the longer of the two chains on the client interface, or `None` on a kernel without TCX.
 fn programs_per_packet(node: &Machine) -> Result<Option<usize>> {
     node.ns.run(|| {
-        let chain = |side| SchedClassifier::query_tcx("front0", side).ok().map(|(_, programs)| programs.len());
+        let chain = |side| SchedClassifier::query_tcx(c"front0", side).ok().map(|(_, programs)| programs.len());
         Some(chain(TcAttachType::Ingress)?.max(chain(TcAttachType::Egress)?))
     })
 }

@@ -24,7 +24,7 @@ use baton_lab::{
     topology::{Spec, VIP4},
     wait,
 };
-use rand::{SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use rand::{rngs::SmallRng, seq::SliceRandom};
 
 use crate::{
     cpu_times::CpuTimes,
@@ -149,7 +149,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let profile = arguments.profile.as_deref().map_or(Ok(Profile::adaptive()), Profile::named)?;
     let rows = if arguments.rows.is_empty() { ROWS.map(|(row, ..)| row).to_vec() } else { arguments.rows.clone() };
     let mut cells = Cells::new();
-    let mut random = SmallRng::from_os_rng();
+    let mut random = rand::make_rng::<SmallRng>();
     for round in 1..=arguments.trials {
         let mut order = rows.clone();
         order.shuffle(&mut random);

@@ -185,7 +185,7 @@ pub fn print_json(cells: &Cells, killed: Option<&KilledRow>) -> Result<()> {
 /// Prints the table on standard error.
 pub fn print_table(cells: &Cells, killed: Option<&KilledRow>) {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header([
         "system",
         "method",

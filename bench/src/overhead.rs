@@ -184,7 +184,7 @@ fn time_in_programs(directory: &Path) -> Result<Duration> {
 fn print(trials: &[Trial], program_shares: &[f64], arguments: &Arguments) -> Result<()> {
     let (mut table, mut rows) = (Table::new(), Vec::new());
     let gate = if arguments.nftables { "nftables" } else { "ebpf" };
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["connection", "metric", "without Baton", "with Baton", "change, %", "95% interval"]);
     for (index, mode) in MODES.into_iter().enumerate() {
         for (name, metric) in METRICS {

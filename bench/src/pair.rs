@@ -163,7 +163,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
     let ms = |ns: Nanos| ns as f64 / 1e6;
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED).set_header(["owner failure, ms", "median", "min", "max", "target"]);
+    table.load_style(UTF8_FULL_CONDENSED).set_header(["owner failure, ms", "median", "min", "max", "target"]);
     let mut rows = Vec::new();
     for (name, values, target) in [
         ("baton: gap", &gaps, ""),

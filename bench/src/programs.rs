@@ -83,7 +83,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let (rows, counts) = (bench.rows, counts::measure()?);
 
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["program", "packet", "ns", "target"]);
     for row in &rows {
         table.add_row([row.program, row.packet, &row.ns.to_string(), &format!("≤ {}", row.target_ns)]);

@@ -241,7 +241,7 @@ fn summarize_trials(clients: &[Times], trials: usize) -> Vec<serde_json::Value> 
 /// Prints the table, and returns its rows as JSON.
 fn print_table(samples: &BTreeMap<Row, Samples>) -> Vec<serde_json::Value> {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header([
         "row",
         "clients",

@@ -114,7 +114,7 @@ fn measure(change: Change, trials: usize) -> Result<Row> {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
     let (mut table, mut rows) = (Table::new(), serde_json::Map::new());
-    table.load_preset(UTF8_FULL_CONDENSED).set_header([
+    table.load_style(UTF8_FULL_CONDENSED).set_header([
         "change",
         "lost requests",
         "command, s",

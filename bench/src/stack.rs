@@ -51,7 +51,7 @@ fn ms(ns: Nanos) -> f64 {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let _lock = Exclusive::take()?;
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["measurement", "runs", "median", "p95", "target"]);
     let mut rows = Vec::new();
     // `what` identifies the row in JSON and must not change. `label` is shown in the table.

@@ -175,7 +175,7 @@ fn summarize(trial: &Harm) -> serde_json::Value {
 
 fn print(cells: &[Cell], as_json: bool) -> Result<()> {
     let (mut table, mut rows) = (Table::new(), Vec::new());
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header(["row", "broken, %", "trials without any", "new: gap, ms", "new: slowest, ms", "new: failed"]);
     for cell in cells {
         let (gap, slowest) = (cell.median_ms(|harm| harm.gap_ns), cell.median_ms(|harm| harm.slowest_ns));

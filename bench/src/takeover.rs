@@ -20,7 +20,7 @@ use baton_lab::{
     trial::{Fault, TrialOptions},
     wait,
 };
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use rand::{RngExt, rngs::SmallRng, seq::SliceRandom};
 
 use crate::{
     takeover_report::{self, Cells, Sample},
@@ -97,7 +97,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 /// recovers.
 fn run_rows(vips: u16, faults: &[Fault], trials: u32, profile: &Profile, cells: &mut Cells) -> Result<()> {
     let mut scene: Option<Scene> = None;
-    let mut random = SmallRng::from_os_rng();
+    let mut random = rand::make_rng::<SmallRng>();
     for round in 1..=trials {
         let mut faults = faults.to_vec();
         faults.shuffle(&mut random);

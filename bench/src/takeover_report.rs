@@ -101,7 +101,7 @@ pub fn print_json(profile: &str, cells: &Cells) -> Result<()> {
 /// Prints the table on standard error.
 pub fn print_table(cells: &Cells) {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header([
         "fault",
         "VIPs",

@@ -25,11 +25,11 @@ pub fn open_gate(lab: &Lab, node: &Machine, slot: u32, epoch: Epoch, lease_end: 
     let mut control = pinned::<CONTROL_WORDS>(&dir.join("CONTROL"))?;
     let mut row = control.get(&0, 0)?;
     row[LEASE_END] = lease_end;
-    control.set(0, row, 0)?;
+    control.set(0, &row, 0)?;
     let mut gate = pinned::<GATE_WORDS>(&dir.join("GATE"))?;
     let mut row = gate.get(&slot, 0)?;
     row[offset_of!(GateGroup, word) / 8] = gate_word(epoch, ROLE_OWNER, 0);
-    gate.set(slot, row, 0)?;
+    gate.set(slot, &row, 0)?;
     Ok(())
 }
 

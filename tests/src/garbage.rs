@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use rand::{Rng, RngCore, rngs::SmallRng};
+use rand::{Rng, RngExt, rngs::SmallRng};
 use socket2::{Domain, Socket, Type};
 
 use crate::netns::NetNs;

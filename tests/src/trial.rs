@@ -6,7 +6,7 @@ use std::{str::FromStr, thread, time::Duration};
 use anyhow::{Context, Result, anyhow};
 use baton_host::clock;
 use baton_types::ids::Nanos;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, rngs::SmallRng};
 
 use crate::{
     scene::{Overlap, Scene},
@@ -185,7 +185,7 @@ const LEAD_NS: Nanos = 10_000_000;
 pub fn run(scene: &mut Scene, fault: Fault, options: TrialOptions) -> Result<Outcome> {
     let before = scene.wait_until_steady(options.steady_timeout)?;
     let period = scene.system.period();
-    thread::sleep(period.mul_f64(SmallRng::from_os_rng().random_range(0.0..2.0)));
+    thread::sleep(period.mul_f64(rand::make_rng::<SmallRng>().random_range(0.0..2.0)));
 
     let start = clock::now();
     fault.apply(scene, before).with_context(|| format!("cannot inject `{}`", fault.name()))?;

@@ -12,7 +12,7 @@ use crate::{
 
 /// Fails on an advisory, a license or source that `deny.toml` does not allow, or a stale lock file.
 pub fn audit() -> Result<()> {
-    setup::ensure_cargo_tool("cargo-deny", "~0.19")?;
+    setup::ensure_cargo_tool("cargo-deny", "~0.22")?;
     run(cargo_tool("deny").args(["--locked", "check"]))
 }
 

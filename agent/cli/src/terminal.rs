@@ -56,7 +56,7 @@ pub(super) fn is_dumb() -> bool {
 /// Creates a borderless table. On a terminal, its cells are wrapped to fit the width.
 pub(super) fn table() -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     if let Some(terminal) = Terminal::of_stdout() {
         table.set_content_arrangement(ContentArrangement::Dynamic);
         table.set_width(u16::try_from(terminal.width).unwrap_or(u16::MAX));

@@ -11,7 +11,7 @@ use baton_api::plan_input::{self, ConfigSource};
 use baton_config::{ClusterConfig, ClusterKey};
 use baton_import::{ImportOptions, pacemaker};
 use baton_placement::{PlanInput, plan};
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
 
 const NODES: [&str; 3] = ["a", "b", "c"];
 /// The report's texts for colocated resources with different bans, which can differ at any step.

@@ -16,7 +16,7 @@ use blake2::{
     Blake2bMac,
     digest::{FixedOutput, Update, consts::U32},
 };
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 use thiserror::Error;
 
 use crate::parse::{encoding, pasted};
@@ -155,7 +155,7 @@ impl ClusterKey {
 
     pub fn random() -> Result<Self, KeyError> {
         let mut key = [0; KEY_BYTES];
-        OsRng.try_fill_bytes(&mut key).map_err(|e| KeyError::Random(e.to_string()))?;
+        SysRng.try_fill_bytes(&mut key).map_err(|e| KeyError::Random(e.to_string()))?;
         Ok(Self::from_bytes(key))
     }
 
@@ -196,8 +196,8 @@ impl ClusterKey {
     pub fn heartbeat_key(&self, cluster: &str) -> [u64; 2] {
         let bytes = self.derive(b"baton beat 1", cluster);
         let mut words = [0u64; 2];
-        for (word, chunk) in words.iter_mut().zip(bytes.chunks_exact(8)) {
-            *word = chunk.iter().rev().fold(0, |w, &b| w << 8 | u64::from(b));
+        for (word, chunk) in words.iter_mut().zip(bytes.as_chunks().0) {
+            *word = u64::from_le_bytes(*chunk);
         }
         words
     }
@@ -217,7 +217,7 @@ impl ClusterKey {
     fn derive(&self, purpose: &[u8], cluster: &str) -> [u8; 32] {
         // This fails only if the key or the purpose is too long, and both have a short, fixed
         // length.
-        match Blake2bMac::<U32>::new_with_salt_and_personal(&self.key, &[], purpose) {
+        match Blake2bMac::<U32>::new_with_salt_and_personal(Some(&self.key), &[], purpose) {
             Ok(mut mac) => {
                 mac.update(cluster.as_bytes());
                 mac.finalize_fixed().into()
@@ -277,9 +277,9 @@ fn parse_hex_key(line: &str, which: &str) -> Result<[u8; KEY_BYTES], String> {
         return Err(format!("its {which} line has {} characters, not {}", hex.len(), 2 * KEY_BYTES));
     }
     let mut key = [0; KEY_BYTES];
-    for (byte, pair) in key.iter_mut().zip(hex.chunks_exact(2)) {
+    for (byte, &[high, low]) in key.iter_mut().zip(hex.as_chunks().0) {
         let digit = |c: u8| char::from(c).to_digit(16).and_then(|d| u8::try_from(d).ok());
-        match (digit(pair[0]), digit(pair[1])) {
+        match (digit(high), digit(low)) {
             (Some(high), Some(low)) => *byte = high << 4 | low,
             _ => return Err(format!("its {which} line is not hexadecimal")),
         }

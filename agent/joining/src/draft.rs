@@ -315,7 +315,7 @@ mod tests {
 
     #[test]
     fn machines_that_are_accepted_give_a_valid_file_with_each_vip_in_its_subnet() {
-        use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+        use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
         use crate::{
             invitees::Invitees,

@@ -9,7 +9,7 @@ use std::{fmt, net::IpAddr, str::FromStr, sync::LazyLock};
 
 use blake2::{Blake2s256, Digest};
 use data_encoding::{Encoding, Specification};
-use rand::{TryRngCore, rngs::OsRng};
+use rand::{TryRng, rngs::SysRng};
 use thiserror::Error;
 
 const VERSION: u8 = 1;
@@ -61,7 +61,7 @@ impl Token {
     /// Fails if the kernel provides no random bytes.
     pub fn new(addresses: Vec<IpAddr>, port: u16) -> Result<Self, String> {
         let mut secret = [0; SECRET_BYTES];
-        OsRng.try_fill_bytes(&mut secret).map_err(|e| format!("cannot get random bytes from the kernel: {e}"))?;
+        SysRng.try_fill_bytes(&mut secret).map_err(|e| format!("cannot get random bytes from the kernel: {e}"))?;
         Ok(Self { addresses, port, secret })
     }
 

@@ -98,7 +98,7 @@ impl ExitMonitor {
     pub fn watch(&self, process: &Process) -> io::Result<ExitWatch> {
         let (pid, wake) = (process.pid(), Arc::new(Wakeup::new()?));
         let mut watched = lock(&self.watched);
-        watched.map.insert(pid, 0, 0).map_err(io::Error::other)?;
+        watched.map.insert(&pid, &0, 0).map_err(io::Error::other)?;
         watched.wakers.entry(pid).or_default().push(Arc::clone(&wake));
         drop(watched);
         wake.send();

@@ -72,6 +72,8 @@ impl NetlinkError {
 
 /// The error for a response that the netlink libraries could not decode.
 pub(crate) const UNDECODABLE: NetlinkError = NetlinkError::Transport { action: "decoding", errno: Errno::BADMSG };
+/// The error for a request that the netlink libraries could not encode.
+pub(crate) const UNENCODABLE: NetlinkError = NetlinkError::Transport { action: "encoding", errno: Errno::INVAL };
 
 pub(crate) fn errno_of(error: &io::Error) -> Errno {
     Errno::from_io_error(error).unwrap_or(Errno::IO)

@@ -1,9 +1,10 @@
 //! openraft's settings and the reasons for them.
 //!
-//! **Version 0.9.25, not 0.10.** Version 0.10 has leader transfer and pre-vote, but is an alpha
-//! with unstable storage interfaces. Both features are emulated here. A leader transfers leadership
-//! by stopping its heartbeats until another voter is elected, and [`super::Quorum::elect`] queries
-//! the voters before it increases the term.
+//! **Version 0.9, not 0.10.** Version 0.10 rejects a write unless a quorum has acknowledged a
+//! request within the leader lease, which lasts milliseconds here (docs/internals/decisions.md). Its
+//! leader transfer and pre-vote are emulated. A leader transfers leadership by stopping its
+//! heartbeats until another voter is elected, and [`super::Quorum::elect`] queries the voters before
+//! it increases the term.
 //!
 //! **Elections** are started only by the cluster core (`enable_elect = false`), based on the
 //! kernel's heartbeats. Raft's own heartbeats are infrequent and are not used for failure

@@ -291,6 +291,7 @@ impl SnapshotStore {
 
     /// Stores a snapshot, retrying while the disk is full. An error would stop Raft, which is
     /// unnecessary while the log still has space.
+    #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn store_with_retry(
         &self,
         meta: &SnapshotMeta,
@@ -302,6 +303,7 @@ impl SnapshotStore {
     }
 
     /// Tries to store a snapshot once. If the disk is full, returns `false` after a delay.
+    #[expect(clippy::result_large_err, reason = "openraft requires this error type")]
     async fn try_store(
         &self,
         meta: &SnapshotMeta,

@@ -11,7 +11,7 @@ use baton_types::{
     gate::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos, VoterId},
 };
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use crate::{
     Agent, Group, GroupStatus, Outcome, Report, Settings,

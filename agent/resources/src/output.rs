@@ -136,7 +136,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let output = OutputFile::new(dir.path().join("out.log"));
         let (mut file, _) = output.open().unwrap();
-        let line = [b'x'; 1023].into_iter().chain([b'\n']).collect::<Vec<u8>>();
+        let line = [b'x'; 1023].into_iter().chain(*b"\n").collect::<Vec<u8>>();
         for _ in 0..=BYTES_MAX / 1024 {
             file.write_all(&line).unwrap();
         }

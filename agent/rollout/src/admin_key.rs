@@ -5,8 +5,8 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use chacha20poly1305::{AeadInPlace as _, KeyInit as _, XChaCha20Poly1305};
-use rand::{TryRngCore as _, rngs::OsRng};
+use chacha20poly1305::{AeadInOut as _, KeyInit as _, XChaCha20Poly1305};
+use rand::{TryRng as _, rngs::SysRng};
 use serde::{Serialize, de::DeserializeOwned};
 
 use baton_config::{ClusterKey, Config};
@@ -55,10 +55,10 @@ impl AdminKey {
     /// Encrypts a value. It can be opened only with the same context.
     pub fn seal(&self, value: &impl Serialize, context: &str) -> Result<String> {
         let (mut nonce, mut bytes) = ([0; 24], serde_json::to_vec(value)?);
-        OsRng.try_fill_bytes(&mut nonce)?;
+        SysRng.try_fill_bytes(&mut nonce)?;
         let tag = self
             .0
-            .encrypt_in_place_detached(&nonce.into(), context.as_bytes(), &mut bytes)
+            .encrypt_inout_detached(&nonce.into(), context.as_bytes(), bytes.as_mut_slice().into())
             .ok()
             .context("cannot encrypt")?;
         Ok(STANDARD.encode([&nonce[..], &tag, &bytes].concat()))
@@ -69,7 +69,9 @@ impl AdminKey {
             let mut bytes = STANDARD.decode(sealed).ok()?;
             let (nonce, rest) = bytes.split_first_chunk_mut::<24>()?;
             let (tag, text) = rest.split_first_chunk_mut::<16>()?;
-            self.0.decrypt_in_place_detached(&(*nonce).into(), context.as_bytes(), text, &(*tag).into()).ok()?;
+            self.0
+                .decrypt_inout_detached(&(*nonce).into(), context.as_bytes(), (&mut *text).into(), &(*tag).into())
+                .ok()?;
             serde_json::from_slice(text).ok()
         };
         open().context("the admin keys of the nodes differ; copy one of them to all nodes")

@@ -9,6 +9,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use blake2::{Blake2s256, Digest as _};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -33,7 +34,7 @@ pub enum Object {
 }
 
 pub fn hash(bytes: &[u8]) -> String {
-    format!("{:x}", Blake2s256::digest(bytes))
+    HEXLOWER.encode(&Blake2s256::digest(bytes))
 }
 
 /// Only root can read the store.

@@ -71,8 +71,8 @@ impl Log2Histogram {
         const FIRST: usize = 9;
         let mut out = Vec::with_capacity(BUCKETS - FIRST);
         out.push((seconds(1 << (FIRST + 1)), self.buckets[..=FIRST].iter().sum()));
-        for i in FIRST + 1..BUCKETS - 1 {
-            out.push((seconds(1 << (i + 1)), self.buckets[i]));
+        for (i, count) in self.buckets[..BUCKETS - 1].iter().enumerate().skip(FIRST + 1) {
+            out.push((seconds(1 << (i + 1)), *count));
         }
         out.push((f64::INFINITY, self.buckets[BUCKETS - 1]));
         out

@@ -13,7 +13,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 const MUTANTS_PER_INPUT: u64 = 300;
 /// The maximum number of mutations in one mutant.

@@ -206,7 +206,7 @@ fn planned_moves(progress: &Progress) -> Result<Report> {
 
 fn print_table(steps: &[Step]) -> Result<()> {
     let mut table = Table::new();
-    table.load_preset(UTF8_FULL_CONDENSED);
+    table.load_style(UTF8_FULL_CONDENSED);
     table.set_header([
         "Scenario",
         "Gap\n(ms)",

@@ -122,7 +122,7 @@ fn rows(faults: &[FaultRecord]) -> Vec<Row> {
 /// Formats the summary as the Markdown table that the documentation uses.
 pub fn table(faults: &[FaultRecord]) -> String {
     let mut table = Table::new();
-    table.load_preset(ASCII_MARKDOWN);
+    table.load_style(ASCII_MARKDOWN);
     table.set_header([
         "fault",
         "expected",

@@ -1,6 +1,6 @@
 //! The installation that a seed chooses, and its configuration files.
 
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::{
     files::{ACL, CERTIFICATE, MAP},

@@ -40,8 +40,8 @@ impl Watch {
 
     /// Checks that each node has said that it serves a group if and only if it did.
     pub fn check_owners(&self, balancers: &Balancers, since: Nanos) -> Result<()> {
-        for node in 0..2 {
-            let (name, reports) = (balancers.name(node), self.members[node].between(since, Nanos::MAX));
+        for (node, member) in self.members.iter().enumerate().take(2) {
+            let (name, reports) = (balancers.name(node), member.between(since, Nanos::MAX));
             for ((group, _), clients) in balancers.site.groups().iter().zip(&balancers.clients) {
                 let claims = |report: &Report| report.owners.get(*group).is_some_and(|owner| owner == name);
                 let claims: Vec<_> = reports.iter().map(|(at, report)| (*at, claims(report))).collect();

@@ -3,7 +3,7 @@
 
 use std::sync::OnceLock;
 
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 /// The period of the pattern. It is prime, so that a lost or duplicated segment, page or buffer
 /// cannot realign with the pattern.

@@ -5,7 +5,7 @@ use std::{ffi::OsStr, path::PathBuf, process::Command};
 use anyhow::{Result, ensure};
 use aya::programs::{
     LinkOrder, TcAttachType,
-    tc::{SchedClassifierLink, TcAttachOptions},
+    tc::{SchedClassifierLink, TcAttach},
 };
 use baton_testbed::{bpf::foreign_program, namespace::BpfMount};
 use rustix::mount::{MountFlags, mount};
@@ -56,7 +56,7 @@ pub fn attach_foreign_program(ns: &NetNs, direction: TcAttachType) -> Result<Sch
     mount("bpf", bpffs.path(), "bpf", MountFlags::empty(), None)?;
     let mut program = foreign_program::load(bpffs.path());
     ns.run(move || {
-        let id = program.attach_with_options("front0", direction, TcAttachOptions::TcxOrder(LinkOrder::first()))?;
+        let id = program.attach(c"front0", TcAttach::Tcx { attach_type: direction, order: LinkOrder::first() })?;
         Ok(program.take_link(id)?)
     })?
 }

@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 use anyhow::{Context as _, Result};
 use baton_netlink::link::Mac;
-use rand::{Rng, seq::IndexedRandom as _};
+use rand::{RngExt, seq::IndexedRandom as _};
 
 use self::{
     Trait::*,
@@ -105,7 +105,7 @@ const DIMENSIONS: [&[Trait]; 13] = [
 ];
 
 /// Draws a combination of the traits that need no guests.
-fn random_traits(random: &mut impl Rng) -> Vec<Trait> {
+fn random_traits(random: &mut impl RngExt) -> Vec<Trait> {
     let mut traits = Vec::new();
     for alternatives in DIMENSIONS {
         if random.random_ratio(alternatives.len() as u32, alternatives.len() as u32 + 2) {

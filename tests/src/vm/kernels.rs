@@ -129,7 +129,7 @@ impl Results {
             let printed = format!("{}{}\nThe console ends with:\n{console}\n", output.stdout, output.stderr);
             self.failures.push(format!("{kernel}: {name}: {ending}\n{}", self.save_log(kernel, name, &printed)));
         }
-        Some(guest).filter(|_| !output.timed_out)
+        (!output.timed_out).then_some(guest)
     }
 
     /// Saves a binary's output to a file, and returns an excerpt and the file's path.
@@ -151,7 +151,7 @@ impl Results {
     /// Formats a table with a row for each test and a column for each kernel.
     pub fn table(&self) -> String {
         let mut table = Table::new();
-        table.load_preset(UTF8_FULL_CONDENSED);
+        table.load_style(UTF8_FULL_CONDENSED);
         table.set_header(["test"].into_iter().chain(self.kernels.iter().map(String::as_str)));
         for (test, results) in &self.tests {
             let cells = self.kernels.iter().map(|kernel| results.get(kernel).map_or("-", String::as_str));

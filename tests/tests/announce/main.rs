@@ -1,8 +1,6 @@
 //! VIPs that ARP does not move: routed networks with real BIRD and FRR, and cloud providers with
 //! their real command-line tools.
 
-#![expect(clippy::unwrap_used, reason = "a poisoned lock means that the test has failed")]
-
 mod api;
 mod cloud;
 mod routed;

@@ -17,7 +17,7 @@ use baton_lab::{
     trial::Fault,
     wait,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use serde_json::Value;
 
 use super::{

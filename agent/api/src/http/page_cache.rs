@@ -184,7 +184,7 @@ struct Subscription<B>(Arc<PageCache<B>>);
 impl<B> Subscription<B> {
     fn acquire(page_cache: Arc<PageCache<B>>) -> Option<Self> {
         let free = |subscribers| (subscribers < SUBSCRIBERS_MAX).then_some(subscribers + 1);
-        page_cache.subscribers.fetch_update(Relaxed, Relaxed, free).ok()?;
+        page_cache.subscribers.try_update(Relaxed, Relaxed, free).ok()?;
         Some(Self(page_cache))
     }
 }

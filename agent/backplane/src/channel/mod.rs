@@ -28,7 +28,7 @@ use std::{
 
 use baton_host::lock;
 use bytes::Bytes;
-use rand::{TryRngCore as _, rngs::OsRng};
+use rand::{TryRng as _, rngs::SysRng};
 use tokio::{
     sync::{Semaphore, mpsc},
     task::AbortHandle,
@@ -137,7 +137,7 @@ impl Channel {
             return Err(ChannelError::NoLinks);
         }
         let mine = config.links.len();
-        let random = OsRng.try_next_u64().map_err(|error| ChannelError::Random(error.to_string()))?;
+        let random = SysRng.try_next_u64().map_err(|error| ChannelError::Random(error.to_string()))?;
         let mut peers = BTreeMap::new();
         for (peer, addresses) in config.peers.into_iter().filter(|(peer, _)| *peer != config.me) {
             let addresses =

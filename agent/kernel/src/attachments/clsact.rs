@@ -48,7 +48,8 @@ pub(crate) fn belongs_to(filter: &Filter, voter: FilterOwner) -> bool {
 }
 
 pub(crate) fn detach(filter: &Filter, interface: &Interface, direction: TcAttachType) -> Result<(), ProgramError> {
-    SchedClassifierLink::attached(&interface.name, direction, filter.priority, filter.handle.into(), None)?.detach()
+    SchedClassifierLink::attached(interface.ifindex, direction.into(), filter.priority, filter.handle.into(), None)?
+        .detach()
 }
 
 /// Fails if one of these interfaces needs clsact filters and cannot have them.

@@ -59,7 +59,7 @@ fn attached_program_ids(config: &KernelConfig) -> BTreeSet<u32> {
     let links = config.present_links().map(|link| &link.interface);
     let on = |interface: &Interface| {
         let chain =
-            |direction| SchedClassifier::query_tcx(&interface.name, direction).map_or(Vec::new(), |(_, all)| all);
+            |direction| SchedClassifier::query_tcx(interface.ifindex, direction).map_or(Vec::new(), |(_, all)| all);
         let chains = [TcAttachType::Ingress, TcAttachType::Egress].into_iter().flat_map(chain);
         let xdp = interfaces::xdp_program(interface.ifindex).ok().flatten();
         chains.map(|program| program.id()).chain(xdp).collect::<Vec<_>>()

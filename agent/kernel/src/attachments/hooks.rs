@@ -15,7 +15,7 @@ use aya::{
     programs::{
         LinkOrder, ProgramError, ProgramInfo, SchedClassifier, TcAttachType, XdpMode,
         links::{FdLink, LinkError, PinnedLink},
-        tc::{self, NlOptions, TcAttachOptions},
+        tc::{self, NlOptions, TcAttach},
     },
 };
 
@@ -129,7 +129,7 @@ impl Attacher<'_> {
                 }
                 unpin_link(&pin)?;
             }
-            let id = program.attach_to_if_index(interface.ifindex, XdpMode::Driver)?;
+            let id = program.attach(interface.ifindex, XdpMode::Driver)?;
             pin_link(into_fd_link(program.take_link(id)?)?, &pin)
         })();
         attached.map_err(error)?;
@@ -198,8 +198,8 @@ fn tcx(
             return pin_link(into_fd_link(program.take_link(id)?)?, pin);
         }
     }
-    let first = TcAttachOptions::TcxOrder(LinkOrder::first());
-    let id = program.attach_with_options(&interface.name, direction, first)?;
+    let first = TcAttach::Tcx { attach_type: direction, order: LinkOrder::first() };
+    let id = program.attach(interface.ifindex, first)?;
     let link = into_fd_link(program.take_link(id)?)?;
     if pin.exists() {
         unpin_link(pin)?;
@@ -217,7 +217,7 @@ fn foreign_programs_before(
     // An interface may have several of our programs, in any order.
     let is_ours = |known: &ProgramInfo| known.name_as_str().is_some_and(object::is_ours);
     let chain: Vec<(Option<u32>, bool)> = if mechanism == Mechanism::Tcx {
-        let (_, programs) = SchedClassifier::query_tcx(&interface.name, direction)?;
+        let (_, programs) = SchedClassifier::query_tcx(interface.ifindex, direction)?;
         programs.iter().map(|known| (Some(known.id()), is_ours(known))).collect()
     } else {
         let filters =
@@ -242,12 +242,12 @@ fn clsact(
     voter: FilterOwner,
 ) -> Result<(), ProgramError> {
     // Either the qdisc already exists, or the attachment below reports the problem.
-    if let Err(error) = tc::qdisc_add_clsact(&interface.name) {
+    if let Err(error) = tc::qdisc_add_clsact(interface.ifindex) {
         tracing::debug!(interface = interface.name, %error, "clsact not added");
     }
     let before = clsact::list(interface, direction).map_err(|error| ProgramError::IOError(io::Error::other(error)))?;
     let options = NlOptions { priority: PRIORITY, handle: clsact::free_handle(&before, PRIORITY), classid: None };
-    let id = program.attach_with_options(&interface.name, direction, TcAttachOptions::Netlink(options))?;
+    let id = program.attach(interface.ifindex, TcAttach::Netlink { parent: direction.into(), options })?;
     // The filter must outlive this process, and dropping the handle would remove it.
     std::mem::forget(program.take_link(id)?);
     for old in before.iter().filter(|filter| filter.name == name && clsact::belongs_to(filter, voter)) {

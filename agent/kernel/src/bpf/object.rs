@@ -120,9 +120,6 @@ pub(crate) fn load(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> 
 
 fn load_and_verify(dir: Option<&Path>, macs: bool) -> Result<Ebpf, KernelError> {
     let mut loader = EbpfLoader::new();
-    // The programs have no relocations against kernel types, and parsing the kernel's BTF would
-    // dominate the load time.
-    loader.btf(None);
     for map in MAPS {
         if let Some(dir) = dir {
             loader.map_pin_path(map, dir.join(map));

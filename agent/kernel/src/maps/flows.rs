@@ -196,8 +196,8 @@ fn flow_key(flow: &Flow, vip: u16) -> FlowKey {
 
 fn address(words: &[u32; 4]) -> IpAddr {
     let mut bytes = [0; 16];
-    for (bytes, word) in bytes.chunks_exact_mut(4).zip(words) {
-        bytes.copy_from_slice(&word.to_ne_bytes());
+    for (bytes, word) in bytes.as_chunks_mut().0.iter_mut().zip(words) {
+        *bytes = word.to_ne_bytes();
     }
     IpAddr::V6(Ipv6Addr::from(bytes)).to_canonical()
 }

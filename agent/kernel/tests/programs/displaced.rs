@@ -4,7 +4,7 @@ use std::{process::Command, sync::Arc};
 
 use aya::programs::{
     LinkOrder, SchedClassifier, TcAttachType,
-    tc::{NlOptions, SchedClassifierLink, TcAttachOptions, TcHandle},
+    tc::{NlOptions, SchedClassifierLink, TcAttach, TcHandle},
 };
 
 use crate::support::{
@@ -59,18 +59,19 @@ impl Machine {
 }
 
 /// Returns the position that most software uses: priority 1, handle 1.
-fn default_filter_options() -> TcAttachOptions {
-    TcAttachOptions::Netlink(NlOptions { priority: 1, handle: TcHandle::new(0, 1), classid: None })
+fn default_filter(direction: TcAttachType) -> TcAttach {
+    TcAttach::Netlink {
+        parent: direction.into(),
+        options: NlOptions { priority: 1, handle: TcHandle::new(0, 1), classid: None },
+    }
 }
 
 /// Attaches a program at that position and replaces whatever is there, as Cilium does.
 fn replace(program: &mut SchedClassifier) {
-    let place = SchedClassifierLink::attached("front", TcAttachType::Ingress, 1, TcHandle::new(0, 1), None);
+    let place = SchedClassifierLink::attached(c"front", TcAttachType::Ingress.into(), 1, TcHandle::new(0, 1), None);
     let id = match program.attach_to_link(place.expect("the interface exists")) {
         Ok(id) => id,
-        Err(_) => {
-            program.attach_with_options("front", TcAttachType::Ingress, default_filter_options()).expect("attached")
-        }
+        Err(_) => program.attach(c"front", default_filter(TcAttachType::Ingress)).expect("attached"),
     };
     std::mem::forget(program.take_link(id).expect("take the link"));
 }
@@ -128,9 +129,12 @@ fn displaced_gate_is_detected_and_reattached() {
         machine.namespace.run(move || {
             assert_eq!(kernel.displaced(), []);
             let tcx = kernel.hooks()[0].mechanism == Mechanism::Tcx;
-            let first = if tcx { TcAttachOptions::TcxOrder(LinkOrder::first()) } else { default_filter_options() };
-            let id =
-                foreign.attach_with_options("front", TcAttachType::Ingress, first).expect("attach the foreign program");
+            let first = if tcx {
+                TcAttach::Tcx { attach_type: TcAttachType::Ingress, order: LinkOrder::first() }
+            } else {
+                default_filter(TcAttachType::Ingress)
+            };
+            let id = foreign.attach(c"front", first).expect("attach the foreign program");
             let link = foreign.take_link(id).expect("take the link");
             let seen: Vec<String> = kernel.displaced().iter().map(ToString::to_string).collect();
             assert_eq!(seen, ["gate_ingress runs after another BPF program on front"]);
@@ -163,7 +167,7 @@ fn test_packets_show_in_which_direction_the_gate_is_bypassed() {
     let mut foreign = foreign_program::load(machine.mount.path());
     machine.namespace.run(move || {
         for (direction, is_incoming) in [(TcAttachType::Ingress, true), (TcAttachType::Egress, false)] {
-            let link = foreign.attach_with_options("front", direction, default_filter_options()).unwrap();
+            let link = foreign.attach(c"front", default_filter(direction)).unwrap();
             let expected = [GateFault::Bypassed { interface: "front".into(), is_incoming }];
             wait_until("a bypass, once the interface is running", || test.send_packets() == expected);
             foreign.detach(link).unwrap();

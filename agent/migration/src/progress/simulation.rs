@@ -1,6 +1,6 @@
 //! Runs cutovers and rollbacks with late reports, failing steps, restarts and lost members.
 
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::*;
 

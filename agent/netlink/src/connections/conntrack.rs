@@ -10,17 +10,18 @@ use std::{
     ops::RangeInclusive,
 };
 
-use netlink_packet_core::{NetlinkSerializable, ParseableParametrized as _};
+use libc::NETLINK_NETFILTER;
+use netlink_packet_core_09::{NetlinkSerializable, ParseableParametrized as _};
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
     conntrack::{
         ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Status, Tuple,
     },
 };
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
 
 use crate::{
+    batch::Core09,
     error::{NetlinkError, UNDECODABLE},
     transport::NetlinkSocket,
 };
@@ -117,7 +118,7 @@ fn list(visit: &mut dyn FnMut(&[ConntrackAttribute])) -> Result<(), NetlinkError
     // An interrupted dump is acceptable, because callers poll again.
     NetlinkSocket::open(NETLINK_NETFILTER)?.dump(
         NetlinkSerializable::message_type(&request),
-        &request,
+        &Core09(&request),
         "tracked connections",
         |kind, payload| match NetfilterMessage::parse_with_param(payload, kind).map(|message| message.inner) {
             Ok(NetfilterMessageInner::Conntrack(ConntrackMessage::New(entry))) => visit(&entry),

@@ -6,19 +6,20 @@ use std::{
     time::Duration,
 };
 
-use netlink_packet_core::{NLM_F_ACK, Parseable as _};
+use libc::NETLINK_SOCK_DIAG;
+use netlink_packet_core::NLM_F_ACK;
+use netlink_packet_core_09::Parseable as _;
 use netlink_packet_sock_diag::{
     constants::{
         AF_INET, AF_INET6, IPPROTO_TCP, SOCK_DESTROY, SOCK_DIAG_BY_FAMILY, TCP_ESTABLISHED, TCP_SYN_RECV, TCP_SYN_SENT,
     },
     inet::{ExtensionFlags, InetRequest, InetResponseHeader, SocketId, StateFlags},
 };
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use rustix::io::Errno;
 
 use crate::{
     NetlinkError,
-    batch::Batch,
+    batch::{Batch, Core09},
     error::UNDECODABLE,
     transport::{NetlinkSocket, wire},
 };
@@ -119,7 +120,7 @@ impl TcpSockets {
                 extensions: ExtensionFlags::INFO,
                 ..request(family, StateFlags::ESTABLISHED, SocketId::new_v4())
             };
-            self.0.dump(SOCK_DIAG_BY_FAMILY, &request, "TCP sockets", |_, payload| {
+            self.0.dump(SOCK_DIAG_BY_FAMILY, &Core09(&request), "TCP sockets", |_, payload| {
                 parse_open(payload).into_iter().for_each(&mut visit);
             })?;
         }
@@ -149,7 +150,7 @@ impl TcpSockets {
             cookie: [0xff; 8],
         };
         let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
-        match self.0.get(SOCK_DIAG_BY_FAMILY, &request(family, LIVE, id), "a TCP socket") {
+        match self.0.get(SOCK_DIAG_BY_FAMILY, &Core09(&request(family, LIVE, id)), "a TCP socket") {
             // The kernel may return the listening socket, or one in TIME_WAIT.
             Ok(payload) => Ok(LIVE.bits() >> (parse(&payload).ok_or(UNDECODABLE)?.state & 31) & 1 != 0),
             Err(error) if error.errno() == Some(Errno::NOENT) => Ok(false),
@@ -217,7 +218,7 @@ impl TcpSockets {
     /// Lists the sockets that are in no state, which is quick even on a busy machine.
     pub fn try_list(&mut self) -> Result<(), NetlinkError> {
         let nothing = request(AF_INET, StateFlags::empty(), SocketId::new_v4());
-        self.0.dump(SOCK_DIAG_BY_FAMILY, &nothing, "TCP sockets", |_, _| {}).map(drop)
+        self.0.dump(SOCK_DIAG_BY_FAMILY, &Core09(&nothing), "TCP sockets", |_, _| {}).map(drop)
     }
 
     /// Destroys a socket that it opens for this purpose.
@@ -236,7 +237,7 @@ impl TcpSockets {
         for some in found.chunks(RESET_MAX) {
             let mut batch = Batch::new();
             for SocketEntry { family, id, .. } in some {
-                batch.push(SOCK_DESTROY, NLM_F_ACK, &request(*family, StateFlags::empty(), id.clone()), 0);
+                batch.push(SOCK_DESTROY, NLM_F_ACK, &Core09(&request(*family, StateFlags::empty(), id.clone())), 0);
             }
             reset += some.len();
             let mut refused = None;
@@ -274,7 +275,7 @@ impl TcpSockets {
             // An interrupted dump is acceptable, because callers poll again.
             self.0.dump(
                 SOCK_DIAG_BY_FAMILY,
-                &request(family, states.clone(), SocketId::new_v4()),
+                &Core09(&request(family, states.clone(), SocketId::new_v4())),
                 "TCP sockets",
                 |_, payload| {
                     parse(payload).into_iter().for_each(&mut visit);

@@ -8,15 +8,16 @@ use std::{
     path::Path,
 };
 
+use libc::NETLINK_NETFILTER;
 use libc::{BPF_ABS, BPF_IMM, BPF_IND, BPF_JMP, BPF_JSET, BPF_LD, BPF_LDX, BPF_MISC, BPF_RET, BPF_TAX, BPF_W};
-use netlink_packet_core::{NetlinkSerializable, ParseableParametrized as _};
+use netlink_packet_core_09::{NetlinkSerializable, ParseableParametrized as _};
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
     conntrack::{
         ConntrackAttribute, ConntrackMessage, IPTuple, ProtoInfo, ProtoInfoTCP, ProtoTuple, Protocol, Status, Tuple,
     },
 };
-use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+use netlink_sys::Socket;
 use rustix::{
     io::Errno,
     net::{RecvFlags, recv},
@@ -25,6 +26,7 @@ use socket2::{SockFilter, SockRef};
 
 use super::conntrack::{self, COUNT};
 use crate::{
+    batch::Core09,
     error::{NetlinkError, UNDECODABLE, setup_error},
     nftables::Nftables,
     transport::{NetlinkSocket, set_receive_queue, wire},
@@ -102,7 +104,7 @@ impl Translations {
         let tuple = ConntrackAttribute::CtaTupleOrig(vec![Tuple::Ip(addresses), Tuple::Proto(ports)]);
         let family = if server.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
         let request = NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), ConntrackMessage::Get(vec![tuple]));
-        match socket.get(NetlinkSerializable::message_type(&request), &request, "a tracked connection") {
+        match socket.get(NetlinkSerializable::message_type(&request), &Core09(&request), "a tracked connection") {
             Ok(payload) => Ok(decode(ENTRY, &payload)?.is_some_and(|found| found.phase != Phase::Closed)),
             Err(error) if error.errno() == Some(Errno::NOENT) => Ok(false),
             Err(error) => Err(error),
@@ -121,7 +123,7 @@ impl TranslationEvents {
             let what = "conntrack events (net.netfilter.nf_conntrack_events is 0)";
             return Err(NetlinkError::Setup { what, errno: Errno::OPNOTSUPP });
         }
-        let mut socket = Socket::new(NETLINK_NETFILTER).map_err(setup_error(SUBSCRIPTION))?;
+        let socket = Socket::new(NETLINK_NETFILTER).map_err(setup_error(SUBSCRIPTION))?;
         socket.bind_auto().map_err(setup_error(SUBSCRIPTION))?;
         set_receive_queue(&socket, QUEUE_BYTES)?;
         // Finds CTA_STATUS, and passes only the events that have IPS_DST_NAT in it.

@@ -1,18 +1,17 @@
 //! Generic netlink: resolving a family, and building messages with a family-specific header.
 
-use netlink_packet_core::{Emitable, NlasIterator, Parseable as _};
+use libc::{CTRL_ATTR_FAMILY_ID, CTRL_ATTR_MCAST_GROUPS, CTRL_ATTR_VERSION};
+use netlink_packet_core::{EmitWriter, Emitable, EncodeError, Parseable as _, append_bytes};
 use netlink_packet_generic::{
-    GenlHeader, GenlMessage,
-    constants::{CTRL_ATTR_FAMILY_ID, CTRL_ATTR_MCAST_GROUPS, CTRL_ATTR_VERSION, GENL_HDRLEN, GENL_ID_CTRL},
-    ctrl::{
-        GenlCtrl, GenlCtrlCmd,
-        nlas::{GenlCtrlAttrs, McastGrpAttrs},
-    },
+    GenlCtrlAttr, GenlCtrlCmd, GenlCtrlMcastGroupSet, GenlCtrlMessage, GenlHeader, GenlMessage,
 };
 
 use crate::{
     error::{NetlinkError, UNDECODABLE},
-    transport::{NetlinkSocket, wire::put},
+    transport::{
+        NetlinkSocket,
+        wire::{decodable_attributes, put},
+    },
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,33 +19,33 @@ pub(crate) struct Family {
     /// The type of the family's messages. It changes when the module is reloaded.
     pub id: u16,
     pub version: u8,
-    groups: Vec<Vec<McastGrpAttrs>>,
+    groups: Vec<GenlCtrlMcastGroupSet>,
 }
 
 impl Family {
     /// Looks up a family by name. Fails with ENOENT if no loaded module provides it.
     pub(super) fn find(socket: &mut NetlinkSocket, name: &str) -> Result<Self, NetlinkError> {
-        let request = GenlCtrl { cmd: GenlCtrlCmd::GetFamily, nlas: vec![GenlCtrlAttrs::FamilyName(name.to_owned())] };
+        let request = GenlCtrlMessage::new(GenlCtrlCmd::GetFamily, vec![GenlCtrlAttr::FamilyName(name.to_owned())]);
         let object = format!("netlink family \"{name}\"");
-        Self::parse(&socket.get(GENL_ID_CTRL, &GenlMessage::from_payload(request), &object)?).ok_or(UNDECODABLE)
+        Self::parse(&socket.get(GenlCtrlMessage::FAMILY_ID, &GenlMessage::from_payload(request), &object)?)
+            .ok_or(UNDECODABLE)
     }
 
     /// Returns the ID of one of the family's multicast groups.
     pub(super) fn group(&self, name: &str) -> Option<u32> {
-        let group = self.groups.iter().find(|group| group.contains(&McastGrpAttrs::Name(name.to_owned())))?;
-        group.iter().find_map(|attribute| if let McastGrpAttrs::Id(id) = attribute { Some(*id) } else { None })
+        self.groups.iter().find(|group| group.name() == Some(name))?.id()
     }
 
-    /// Decodes the attributes that are needed. `GenlCtrl` would reject a message with an unknown one.
+    /// Decodes the attributes that are needed. `GenlCtrlMessage` would reject a message with a changed one.
     pub(crate) fn parse(payload: &[u8]) -> Option<Self> {
         let mut family = Self::default();
-        let attributes = NlasIterator::new(payload.get(GENL_HDRLEN..)?).map_while(Result::ok);
+        let attributes = decodable_attributes(payload, GenlHeader::LEN);
         let needed = [CTRL_ATTR_FAMILY_ID, CTRL_ATTR_VERSION, CTRL_ATTR_MCAST_GROUPS];
-        for attribute in attributes.filter(|attribute| needed.contains(&attribute.kind())) {
-            match GenlCtrlAttrs::parse(&attribute) {
-                Ok(GenlCtrlAttrs::FamilyId(id)) => family.id = id,
-                Ok(GenlCtrlAttrs::Version(version)) => family.version = version.try_into().unwrap_or_default(),
-                Ok(GenlCtrlAttrs::McastGroups(groups)) => family.groups = groups,
+        for attribute in attributes.filter(|attribute| needed.contains(&attribute.kind_bare().into())) {
+            match GenlCtrlAttr::parse(&attribute) {
+                Ok(GenlCtrlAttr::FamilyId(id)) => family.id = id,
+                Ok(GenlCtrlAttr::Version(version)) => family.version = version.try_into().unwrap_or_default(),
+                Ok(GenlCtrlAttr::McastGroups(groups)) => family.groups = groups,
                 _ => {}
             }
         }
@@ -60,9 +59,8 @@ pub(super) struct Message(Vec<u8>);
 
 impl Message {
     pub(super) fn new(cmd: u8, version: u8, family_header: &[u8]) -> Self {
-        let mut bytes = [&[0; GENL_HDRLEN], family_header].concat();
-        GenlHeader { cmd, version }.emit(&mut bytes);
-        Self(bytes)
+        // `struct genlmsghdr` ends with two reserved bytes.
+        Self([&[cmd, version, 0, 0], family_header].concat())
     }
 
     /// Appends an attribute.
@@ -73,18 +71,15 @@ impl Message {
 }
 
 impl Emitable for Message {
-    fn buffer_len(&self) -> usize {
-        self.0.len()
-    }
-
-    fn emit(&self, buffer: &mut [u8]) {
-        buffer[..self.0.len()].copy_from_slice(&self.0);
+    fn emit_value(&self, out: &mut EmitWriter<'_>) -> Result<(), EncodeError> {
+        append_bytes(out, &self.0);
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use netlink_sys::protocols::NETLINK_GENERIC;
+    use libc::NETLINK_GENERIC;
     use proptest::prelude::*;
 
     use super::*;
@@ -94,7 +89,7 @@ mod tests {
     fn family_is_found_by_name() {
         let mut socket = NetlinkSocket::open(NETLINK_GENERIC).unwrap();
         let family = Family::find(&mut socket, "nlctrl").unwrap();
-        assert_eq!(family.id, GENL_ID_CTRL);
+        assert_eq!(family.id, GenlCtrlMessage::FAMILY_ID);
         assert!(family.group("notify").is_some() && family.group("none").is_none(), "{family:?}");
         let error = Family::find(&mut socket, "baton-has-none").unwrap_err();
         assert_eq!(error.errno(), Some(rustix::io::Errno::NOENT), "{error}");

@@ -2,7 +2,7 @@
 //! drbd_genl_api.h).
 
 use netlink_packet_core::NLA_F_NESTED;
-use netlink_packet_generic::constants::GENL_HDRLEN;
+use netlink_packet_generic::GenlHeader;
 
 use super::{
     error::describe_code,
@@ -62,7 +62,7 @@ const PEER_NODE: u16 = 6;
 /// code in a reply.
 const FAMILY_HEADER_LEN: usize = 8;
 const NO_MINOR: u32 = u32::MAX;
-const HEADERS_LEN: usize = GENL_HDRLEN + FAMILY_HEADER_LEN;
+const HEADERS_LEN: usize = GenlHeader::LEN + FAMILY_HEADER_LEN;
 
 /// The notification type for an object that was destroyed.
 const DESTROYED: u32 = 3;
@@ -145,8 +145,8 @@ pub(super) struct Notification<'a> {
 impl<'a> Notification<'a> {
     /// Parses the payload of a DRBD message.
     pub fn read(payload: &'a [u8]) -> Option<Self> {
-        let minor = u32_at(payload, GENL_HDRLEN)?;
-        let code = u32_at(payload, GENL_HDRLEN + 4)?.cast_signed();
+        let minor = u32_at(payload, GenlHeader::LEN)?;
+        let code = u32_at(payload, GenlHeader::LEN + 4)?.cast_signed();
         let mut notification = Self { command: *payload.first()?, context: Context::default(), code, payload };
         notification.context = notification.list(CONTEXT).map(Context::read).unwrap_or_default();
         notification.context.minor = (minor != NO_MINOR).then_some(minor);
@@ -286,8 +286,8 @@ mod tests {
     use super::*;
 
     fn bytes(message: &Message) -> Vec<u8> {
-        let mut bytes = vec![0; message.buffer_len()];
-        message.emit(&mut bytes);
+        let mut bytes = Vec::new();
+        message.emit(&mut bytes).unwrap();
         bytes
     }
 

@@ -14,7 +14,7 @@ pub mod watch;
 
 use std::collections::BTreeMap;
 
-use netlink_sys::protocols::NETLINK_GENERIC;
+use libc::NETLINK_GENERIC;
 use rustix::io::Errno;
 
 pub use self::{error::DrbdError, watch::Watch};

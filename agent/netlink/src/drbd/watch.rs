@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use netlink_sys::{Socket, protocols::NETLINK_GENERIC};
+use libc::NETLINK_GENERIC;
+use netlink_sys::Socket;
 
 use super::{Drbd, DrbdError, message::Notification};
 use crate::{
@@ -41,7 +42,7 @@ impl Watch {
     pub fn open() -> Result<Self, DrbdError> {
         let family = Drbd::open()?.family;
         let group = family.group(GROUP).ok_or(DrbdError::Missing)?;
-        let mut socket = Socket::new(NETLINK_GENERIC).map_err(setup_error("the netlink monitor socket"))?;
+        let socket = Socket::new(NETLINK_GENERIC).map_err(setup_error("the netlink monitor socket"))?;
         let subscription = Subscription::new(&socket)?;
         socket
             .bind_auto()

@@ -5,7 +5,8 @@ mod transaction;
 
 use std::collections::BTreeSet;
 
-use netlink_packet_core::NetlinkSerializable as _;
+use libc::NETLINK_NETFILTER;
+use netlink_packet_core_09::NetlinkSerializable as _;
 pub use netlink_packet_netfilter::NetfilterProtoFamily as Family;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage,
@@ -14,7 +15,6 @@ use netlink_packet_netfilter::{
         SetElementAttribute, SetElementList, SetElementMessage, TableAttribute, TableMessage,
     },
 };
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
 
 pub use self::{
@@ -23,6 +23,7 @@ pub use self::{
 };
 use crate::{
     NetlinkError,
+    batch::Core09,
     error::UNDECODABLE,
     transport::{NetlinkSocket, wire},
 };
@@ -105,7 +106,7 @@ impl Nftables {
         let body = NfTablesMessage::GetTable(TableMessage { attributes: Vec::new() });
         let request = NetfilterMessage::new(NetfilterHeader::new(family, 0, 0), body);
         let mut tables = Vec::new();
-        self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
+        self.0.dump(request.message_type(), &Core09(&request), OBJECT, |_, payload| {
             let name = wire::attribute(payload, HEADER_LEN, TABLE_NAME).unwrap_or_default();
             tables.push(Table { family, name: String::from_utf8_lossy(name).trim_end_matches('\0').to_owned() });
         })?;
@@ -117,7 +118,7 @@ impl Nftables {
         let body = NfTablesMessage::GetChain(ChainMessage { attributes: Vec::new() });
         let request = NetfilterMessage::new(NetfilterHeader::new(Family::Unspec, 0, 0), body);
         let mut is_found = false;
-        self.0.dump(request.message_type(), &request, OBJECT, |_, chain| {
+        self.0.dump(request.message_type(), &Core09(&request), OBJECT, |_, chain| {
             is_found |= wire::attribute(chain, HEADER_LEN, CHAIN_TYPE) == Some(b"nat\0");
         })?;
         Ok(is_found)
@@ -132,7 +133,9 @@ impl Nftables {
         let mut bytes = found.get(HEADER_LEN..).unwrap_or_default().to_vec();
         let attributes = vec![RuleAttribute::Table(table.name.clone())];
         let request = table.message(NfTablesMessage::GetRule(RuleMessage { attributes }));
-        self.0.dump(request.message_type(), &request, OBJECT, |_, rule| bytes.extend(rule.iter().skip(HEADER_LEN)))?;
+        self.0.dump(request.message_type(), &Core09(&request), OBJECT, |_, rule| {
+            bytes.extend(rule.iter().skip(HEADER_LEN))
+        })?;
         Ok(bytes)
     }
 
@@ -140,7 +143,7 @@ impl Nftables {
     pub fn keys(&mut self, table: &Table, set: &str) -> Result<BTreeSet<Key>, NetlinkError> {
         let request = table.message(NfTablesMessage::GetSetElement(table.elements(set, &[])));
         let mut keys = BTreeSet::new();
-        let listed = self.0.dump(request.message_type(), &request, OBJECT, |_, payload| {
+        let listed = self.0.dump(request.message_type(), &Core09(&request), OBJECT, |_, payload| {
             let list = wire::attribute(payload, HEADER_LEN, SET_ELEM_LIST_ELEMENTS).unwrap_or_default();
             for (_, element) in wire::attributes(list, 0) {
                 let key = wire::attribute(element, 0, SET_ELEM_KEY).unwrap_or_default();
@@ -158,7 +161,7 @@ impl Nftables {
     }
 
     fn get(&mut self, request: &NetfilterMessage) -> Result<Option<Vec<u8>>, NetlinkError> {
-        match self.0.get(request.message_type(), request, OBJECT) {
+        match self.0.get(request.message_type(), &Core09(request), OBJECT) {
             Err(error) if error.errno() == Some(Errno::NOENT) => Ok(None),
             result => result.map(Some),
         }

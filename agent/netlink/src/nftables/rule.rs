@@ -1,6 +1,6 @@
 //! Builds an nftables rule. Its steps run in order, until a comparison fails or a verdict is reached.
 
-use netlink_packet_core::DefaultNla;
+use netlink_packet_core_09::DefaultNla;
 pub use netlink_packet_netfilter::nftables::MetaKey;
 use netlink_packet_netfilter::nftables::{
     self, Bitwise, Cmp, DataAttribute, ExpressionAttribute, Expressions, Immediate, ListAttribute, Lookup, Meta,

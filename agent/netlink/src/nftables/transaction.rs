@@ -1,6 +1,7 @@
 //! Encodes the changes of an nftables transaction.
 
-use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NetlinkSerializable as _};
+use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_core_09::NetlinkSerializable as _;
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage,
     nftables::{
@@ -11,7 +12,7 @@ use netlink_packet_netfilter::{
 };
 
 use super::{Family, Key, Rule, Table};
-use crate::batch::Batch;
+use crate::batch::{Batch, Core09};
 
 /// The elements of one request must fit into an attribute of 64 KiB.
 const ELEMENTS_MAX: usize = 1024;
@@ -116,12 +117,12 @@ impl Transaction {
     fn delimit(&mut self, delimiter: ControlMessage) {
         let header = NetfilterHeader::new(Family::Unspec, 0, libc::NFNL_SUBSYS_NFTABLES as u16);
         let message = NetfilterMessage::new(header, delimiter);
-        self.0.push(message.message_type(), 0, &message, 0);
+        self.0.push(message.message_type(), 0, &Core09(&message), 0);
     }
 
     fn push(&mut self, table: &Table, flags: u16, body: NfTablesMessage) {
         let message = table.message(body);
-        self.0.push(message.message_type(), flags, &message, 0);
+        self.0.push(message.message_type(), flags, &Core09(&message), 0);
     }
 }
 

@@ -3,20 +3,19 @@
 use std::net::SocketAddr;
 
 use libc::{RT_TABLE_LOCAL, RT_TABLE_MAIN};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_REQUEST};
 use netlink_packet_route::{
     AddressFamily, IpProtocol,
     route::RouteProtocol,
     rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange},
 };
-use rtnetlink::IpVersion;
 use rustix::io::Errno;
 
 use crate::{NetlinkError, RequestSocket, address::host_prefix};
 
 /// Adds the rule for a connection. It takes effect with [`put_first`].
 pub fn add(socket: &mut RequestSocket, client: SocketAddr, server: SocketAddr) -> Result<(), NetlinkError> {
-    let mut request = socket.handle().rule().add();
-    *request.message_mut() = rule(client, server);
+    let request = socket.handle().rule().add(rule(client, server));
     socket.execute("add", &format!("the routing rule for {client}"), &[Errno::EXIST], request.execute())
 }
 
@@ -31,15 +30,14 @@ pub fn delete(socket: &mut RequestSocket, client: SocketAddr, server: SocketAddr
 /// copy is added before the original is deleted, so the machine is never without it and nothing has to be undone.
 pub fn put_first(socket: &mut RequestSocket, is_ipv6: bool) -> Result<(), NetlinkError> {
     const OBJECT: &str = "the routing rule for local addresses";
-    let version = || if is_ipv6 { IpVersion::V6 } else { IpVersion::V4 };
-    let rules = socket.dump("routing rules", |handle| handle.rule().get(version()).execute())?;
+    let family = if is_ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
+    let rules = socket.dump("routing rules", |handle| handle.rule().dump().match_family(family).execute())?;
     let Some(mut local) = rules.into_iter().find(is_kernels_local_rule) else { return Ok(()) };
     local.attributes.push(RuleAttribute::Priority(0));
-    // For rules, `replace` only permits the duplicate.
-    let mut copy = socket.handle().rule().add().replace();
-    *copy.message_mut() = local.clone();
+    // NLM_F_EXCL would refuse the duplicate.
+    let copy = socket.handle().rule().add(local.clone()).set_flags(NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE);
     socket.execute("copy", OBJECT, &[], copy.execute())?;
-    let rules = socket.dump("routing rules", |handle| handle.rule().get(version()).execute())?;
+    let rules = socket.dump("routing rules", |handle| handle.rule().dump().match_family(family).execute())?;
     if rules.into_iter().filter(is_kernels_local_rule).count() < 2 {
         return Err(NetlinkError::Invalid { object: OBJECT.to_owned(), why: "the kernel has not kept a copy of it" });
     }
@@ -56,7 +54,7 @@ fn is_kernels_local_rule(rule: &RuleMessage) -> bool {
 }
 
 fn rule(client: SocketAddr, server: SocketAddr) -> RuleMessage {
-    let only = |port| RulePortRange { start: port, end: port };
+    let only = |port| RulePortRange::new(port, port);
     let mut message = RuleMessage::default();
     message.header.family = if server.is_ipv6() { AddressFamily::Inet6 } else { AddressFamily::Inet };
     message.header.src_len = host_prefix(client.ip());

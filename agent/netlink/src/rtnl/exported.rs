@@ -83,7 +83,7 @@ fn apply(socket: &mut RequestSocket, routes: &[Route], kind: u16, flags: u16) ->
         let mut message: RouteMessage = route.message();
         message.header.protocol = RouteProtocol::Other(PROTOCOL);
         if is_delete {
-            message.header.scope = RouteScope::NoWhere;
+            message.header.scope = RouteScope::Nowhere;
         }
         batch.push(kind, flags, &message, tag);
     }

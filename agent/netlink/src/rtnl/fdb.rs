@@ -3,6 +3,7 @@
 //! node may still be serving after it exits.
 
 use netlink_packet_route::neighbour::NeighbourFlags;
+use rtnetlink::NeighbourMessageBuilder;
 use rustix::io::Errno;
 
 use crate::{NetlinkError, RequestSocket, link::Mac};
@@ -19,7 +20,8 @@ pub fn add_local_macs(
 ) -> Result<(), NetlinkError> {
     let mut result = Ok(());
     for mac in macs {
-        let request = socket.handle().neighbours().add_bridge(index, &mac.0).flags(NeighbourFlags::Own);
+        let entry = NeighbourMessageBuilder::new().ifindex(index).link_layer_address(&mac.0).flags(NeighbourFlags::Own);
+        let request = socket.handle().neighbour().add(entry.build());
         let object = format!("frames to {mac} on {interface}");
         result = result.and(socket.execute("accept", &object, &[Errno::EXIST], request.execute()));
     }

@@ -8,14 +8,12 @@
 
 use std::{collections::BTreeSet, fs, io, path::Path};
 
-use futures_util::StreamExt as _;
-use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage};
 use netlink_packet_route::{
     RouteNetlinkMessage,
     link::LinkAttribute,
-    nsid::{NsidAttribute, NsidMessage},
+    nsid::{NsIdAttribute, NsIdMessage},
 };
-use rtnetlink::{LinkUnspec, try_rtnl};
+use rtnetlink::LinkUnspec;
 use rustix::io::Errno;
 
 use crate::{
@@ -78,15 +76,14 @@ impl GuestPorts {
     /// # Errors
     /// Fails if the process has exited.
     pub fn of_container(&mut self, pid: u32) -> Result<Vec<u32>, NetlinkError> {
-        let mut message = NsidMessage::default();
-        message.attributes.push(NsidAttribute::Pid(pid));
-        // `rtnetlink` has a builder only for namespaces that have a name.
-        let mut request = NetlinkMessage::from(RouteNetlinkMessage::GetNsId(message));
-        request.header.flags = NLM_F_REQUEST;
-        let responses = self.socket.handle().request(request).map_err(|_| UNDECODABLE)?;
-        let responses = responses.map(|response| Ok(try_rtnl!(response, RouteNetlinkMessage::NewNsId)));
-        let response = self.socket.get(&format!("network namespace of process {pid}"), responses)?;
-        let id = |attribute| if let NsidAttribute::Id(id) = attribute { Some(id.cast_unsigned()) } else { None };
+        let mut message = NsIdMessage::default();
+        message.attributes.push(NsIdAttribute::Pid(pid));
+        let object = format!("network namespace of process {pid}");
+        let RouteNetlinkMessage::NewNsId(response) = self.socket.get(&object, RouteNetlinkMessage::GetNsId(message))?
+        else {
+            return Err(UNDECODABLE);
+        };
+        let id = |attribute| if let NsIdAttribute::Id(id) = attribute { Some(id.cast_unsigned()) } else { None };
         let number = response.attributes.into_iter().find_map(id);
         let peer_in_namespace = |link: &&Link| link.peer_netns_id.is_some() && link.peer_netns_id == number;
         Ok(self.bridged().filter(peer_in_namespace).map(|link| link.index).collect())
@@ -113,14 +110,14 @@ impl GuestPorts {
         let links: Vec<&Link> = self.links.iter().filter(needs_change).collect();
         let mut result = Ok(links.len());
         for link in links {
-            let change = LinkUnspec::new_with_index(link.index);
+            let change = LinkUnspec::new_with_ifindex(link.index);
             let (action, change, alias) = if enabled {
                 ("bring up", change.up(), original_alias(&link.alias).unwrap_or_default().to_owned())
             } else {
                 ("bring down", change.down(), marked_alias(&link.alias))
             };
             let request =
-                self.socket.handle().link().set(change.append_extra_attribute(LinkAttribute::IfAlias(alias)).build());
+                self.socket.handle().link().set(change.append_attribute(LinkAttribute::IfAlias(alias)).build());
             // An interface that has been removed carries no traffic.
             let changed =
                 self.socket.execute(action, &format!("interface {}", link.name), &[Errno::NODEV], request.execute());

@@ -9,7 +9,6 @@ use netlink_packet_route::{
     route::{RouteAddress, RouteAttribute, RouteFlags, RouteMessage, RouteProtocol},
     rule::RuleAttribute,
 };
-use rtnetlink::IpVersion;
 use rustix::io::Errno;
 
 use super::{link::Link, route::GROUP_PROTOCOL};
@@ -51,13 +50,14 @@ pub fn adopt_routes(socket: &mut RequestSocket, destinations: &[Destination]) ->
     let is_inherited = |payload: &[u8]| payload.get(5).is_some_and(|protocol| KEEPALIVED_PROTOCOLS.contains(protocol));
     let mut batch = Batch::new();
     for family in [AddressFamily::Inet, AddressFamily::Inet6] {
-        let mut query = RouteMessage::default();
-        query.header.address_family = family;
-        let routes =
-            socket.dump_filtered("routes", |handle| handle.route().get(query.clone()).execute(), &is_inherited)?;
+        let routes = socket.dump_filtered(
+            "routes",
+            |handle| handle.route().dump().match_family(family).execute(),
+            &is_inherited,
+        )?;
         for mut route in routes.into_iter().filter(|route| destinations.contains(&Destination::of(route))) {
             // The kernel reports the other flags, but does not accept them.
-            route.header.flags &= RouteFlags::Onlink;
+            route.header.flags &= RouteFlags::OnLink;
             // A replacement could hit the node's own route to the same destination.
             batch.push(RTM_DELROUTE, 0, &route, 0);
             route.header.protocol = RouteProtocol::Other(GROUP_PROTOCOL);
@@ -80,8 +80,8 @@ pub fn adopt_routes(socket: &mut RequestSocket, destinations: &[Destination]) ->
 /// Deletes keepalived's rules that select one of these tables.
 pub fn delete_rules(socket: &mut RequestSocket, tables: &[u32]) -> Result<(), NetlinkError> {
     let markers = KEEPALIVED_PROTOCOLS.map(|protocol| RuleAttribute::Protocol(protocol.into()));
-    for version in [IpVersion::V4, IpVersion::V6] {
-        for rule in socket.dump("routing rules", |handle| handle.rule().get(version.clone()).execute())? {
+    for family in [AddressFamily::Inet, AddressFamily::Inet6] {
+        for rule in socket.dump("routing rules", |handle| handle.rule().dump().match_family(family).execute())? {
             let is_inherited = markers.iter().any(|marker| rule.attributes.contains(marker));
             if is_inherited && tables.iter().any(|table| rule.attributes.contains(&RuleAttribute::Table(*table))) {
                 let request = socket.handle().rule().del(rule);
@@ -93,6 +93,6 @@ pub fn delete_rules(socket: &mut RequestSocket, tables: &[u32]) -> Result<(), Ne
 }
 
 pub fn delete_interface(socket: &mut RequestSocket, link: &Link) -> Result<(), NetlinkError> {
-    let request = socket.handle().link().del(link.index);
+    let request = socket.handle().link().del_ifindex(link.index);
     socket.execute("delete", &format!("interface {}", link.name), &[Errno::NODEV], request.execute())
 }

@@ -4,7 +4,7 @@ use std::{fmt, io};
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_route::{
-    AddressFamily,
+    AddressFamily, RouteNetlinkMessage,
     link::{
         InfoData, InfoKind, InfoMacVlan, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo, LinkLayerType, LinkMessage,
         LinkXdp, MacVlanMode, Prop,
@@ -163,7 +163,7 @@ impl Link {
 
 /// Returns all interfaces.
 pub fn list(socket: &mut RequestSocket) -> Result<Vec<Link>, NetlinkError> {
-    let messages = socket.dump("interfaces", |handle| handle.link().get().execute())?;
+    let messages = socket.dump("interfaces", |handle| handle.link().dump().execute())?;
     Ok(messages.into_iter().filter_map(Link::from_message).collect())
 }
 
@@ -179,7 +179,7 @@ pub fn by_index(socket: &mut RequestSocket, index: u32) -> Result<Link, NetlinkE
 
 /// Sends a change of the loopback interface that changes nothing, which needs CAP_NET_ADMIN.
 pub fn try_change(socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-    let request = socket.handle().link().set(rtnetlink::LinkUnspec::new_with_index(1).build());
+    let request = socket.handle().link().set(rtnetlink::LinkUnspec::new_with_ifindex(1).build());
     socket.execute("change", "an interface", &[], request.execute())
 }
 
@@ -192,7 +192,7 @@ pub(crate) fn set_ipv4_option(name: &str, option: u16, value: u32) -> Result<(),
         wire::put(&mut nested, kind, &inner);
     }
     let mut socket = RequestSocket::open()?;
-    let mut message = rtnetlink::LinkUnspec::new_with_index(by_name(&mut socket, name)?.index).build();
+    let mut message = rtnetlink::LinkUnspec::new_with_ifindex(by_name(&mut socket, name)?.index).build();
     message.attributes.push(LinkAttribute::Other(DefaultNla::new(libc::IFLA_AF_SPEC, nested)));
     let request = socket.handle().link().set(message);
     socket.execute("change", &format!("the IPv4 settings of {name}"), &[], request.execute())
@@ -200,7 +200,7 @@ pub(crate) fn set_ipv4_option(name: &str, option: u16, value: u32) -> Result<(),
 
 /// Sets the MAC address and the MTU of an interface, and brings it up.
 pub(crate) fn bring_up(socket: &mut RequestSocket, index: u32, mac: Mac, mtu: u32) -> Result<(), NetlinkError> {
-    let message = rtnetlink::LinkUnspec::new_with_index(index).address(mac.0.to_vec()).mtu(mtu).up().build();
+    let message = rtnetlink::LinkUnspec::new_with_ifindex(index).address(mac.0.to_vec()).mtu(mtu).up().build();
     let request = socket.handle().link().set(message).execute();
     socket.execute("configure", &format!("interface with index {index}"), &[], request)
 }
@@ -221,11 +221,22 @@ pub fn xdp_program(socket: &mut RequestSocket, index: u32) -> Result<Option<u32>
 }
 
 fn message_by_name(socket: &mut RequestSocket, name: &str) -> Result<LinkMessage, NetlinkError> {
-    socket.get(&format!("interface {name}"), socket.handle().link().get().match_name(name.to_owned()).execute())
+    let mut request = LinkMessage::default();
+    request.attributes.push(LinkAttribute::IfName(name.to_owned()));
+    get(socket, &format!("interface {name}"), request)
 }
 
 fn message_by_index(socket: &mut RequestSocket, index: u32) -> Result<LinkMessage, NetlinkError> {
-    socket.get(&format!("interface with index {index}"), socket.handle().link().get().match_index(index).execute())
+    let mut request = LinkMessage::default();
+    request.header.index = index;
+    get(socket, &format!("interface with index {index}"), request)
+}
+
+fn get(socket: &mut RequestSocket, object: &str, request: LinkMessage) -> Result<LinkMessage, NetlinkError> {
+    match socket.get(object, RouteNetlinkMessage::GetLink(request))? {
+        RouteNetlinkMessage::NewLink(link) => Ok(link),
+        _ => Err(UNDECODABLE),
+    }
 }
 
 /// Returns the argument of an ioctl about an interface.

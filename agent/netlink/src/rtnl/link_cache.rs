@@ -3,7 +3,8 @@
 
 use std::sync::{Arc, Mutex, OnceLock};
 
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use libc::NETLINK_ROUTE;
+use netlink_sys::{Socket, SocketAddr};
 use rustix::{
     io::Errno,
     net::{RecvFlags, recv},
@@ -40,7 +41,7 @@ pub struct LinkCache {
 
 impl LinkCache {
     pub fn open() -> Result<Self, NetlinkError> {
-        let mut changes = Socket::new(NETLINK_ROUTE).map_err(setup_error("the netlink socket"))?;
+        let changes = Socket::new(NETLINK_ROUTE).map_err(setup_error("the netlink socket"))?;
         changes.bind(&SocketAddr::new(0, libc::RTMGRP_LINK as u32)).map_err(setup_error("the netlink subscription"))?;
         Ok(Self { changes, links: None })
     }

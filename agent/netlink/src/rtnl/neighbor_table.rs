@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use netlink_packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState};
+use rtnetlink::NeighbourMessageBuilder;
 
 use crate::{NetlinkError, RequestSocket, link::Mac};
 
@@ -17,10 +18,10 @@ pub struct Neighbor {
 
 /// Returns the learned entries of all interfaces, beginning with those that were confirmed recently.
 pub fn list(socket: &mut RequestSocket) -> Result<Vec<Neighbor>, NetlinkError> {
-    use NeighbourState::{Delay, Probe, Reachable, Stale};
-    let mut messages = socket.dump("neighbors", |handle| handle.neighbours().get().execute())?;
-    messages.retain(|message| matches!(message.header.state, Reachable | Stale | Delay | Probe));
-    messages.sort_by_key(|message| message.header.state != Reachable);
+    let learned = NeighbourState::Reachable | NeighbourState::Stale | NeighbourState::Delay | NeighbourState::Probe;
+    let mut messages = socket.dump("neighbors", |handle| handle.neighbour().dump().execute())?;
+    messages.retain(|message| message.header.state.intersects(learned));
+    messages.sort_by_key(|message| message.header.state != NeighbourState::Reachable);
     Ok(messages.into_iter().filter_map(Neighbor::from_message).collect())
 }
 
@@ -49,7 +50,8 @@ impl Neighbor {
     }
 
     fn set_state(&self, socket: &mut RequestSocket, state: NeighbourState) -> Result<(), NetlinkError> {
-        let request = socket.handle().neighbours().add(self.index, self.ip).link_layer_address(&self.mac.0);
-        socket.execute("change", &format!("neighbor {}", self.ip), &[], request.state(state).replace().execute())
+        let entry = NeighbourMessageBuilder::new().ifindex(self.index).destination(self.ip);
+        let request = socket.handle().neighbour().replace(entry.link_layer_address(&self.mac.0).state(state).build());
+        socket.execute("change", &format!("neighbor {}", self.ip), &[], request.execute())
     }
 }

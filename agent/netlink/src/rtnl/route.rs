@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use libc::{RTM_DELROUTE, RTM_NEWROUTE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::{
-    AddressFamily,
+    AddressFamily, RouteNetlinkMessage,
     route::{
         RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
     },
@@ -30,7 +30,7 @@ const METRIC_IPV6_GROUP: u32 = 1;
 /// never matches a foreign route. Routing daemons ignore routes with an unknown protocol.
 pub(crate) const GROUP_PROTOCOL: u8 = 211;
 /// In a delete request, RT_SCOPE_NOWHERE matches any scope.
-const ANY_SCOPE: RouteScope = RouteScope::NoWhere;
+const ANY_SCOPE: RouteScope = RouteScope::Nowhere;
 
 /// The errors with which deleting a route fails if it does not exist.
 pub(super) const NOT_FOUND: &[Errno] = &[Errno::SRCH, Errno::NOENT, Errno::NODEV];
@@ -104,27 +104,25 @@ impl Route {
 
     pub(crate) fn message(&self) -> RouteMessage {
         let mut message = RouteMessage::default();
-        message.header = RouteHeader {
-            address_family: if self.destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 },
-            destination_prefix_length: self.prefix,
-            // A table ID above 255 is passed only in RTA_TABLE, with RT_TABLE_UNSPEC in the header.
-            table: u8::try_from(self.table).unwrap_or(RouteHeader::RT_TABLE_UNSPEC),
-            protocol: RouteProtocol::Static,
-            scope: match (self.kind, self.gateway) {
-                (Kind::Local, _) => RouteScope::Host,
-                (Kind::Unicast, None) => RouteScope::Link,
-                _ => RouteScope::Universe,
-            },
-            kind: match self.kind {
-                Kind::Unicast => RouteType::Unicast,
-                Kind::Local => RouteType::Local,
-                Kind::Blackhole => RouteType::BlackHole,
-                Kind::Unreachable => RouteType::Unreachable,
-                Kind::Prohibit => RouteType::Prohibit,
-            },
-            flags: if self.onlink { RouteFlags::Onlink } else { RouteFlags::empty() },
-            ..RouteHeader::default()
+        message.header.address_family =
+            if self.destination.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        message.header.destination_prefix_length = self.prefix;
+        // A table ID above 255 is passed only in RTA_TABLE, with RT_TABLE_UNSPEC in the header.
+        message.header.table = u8::try_from(self.table).unwrap_or(RouteHeader::RT_TABLE_UNSPEC);
+        message.header.protocol = RouteProtocol::Static;
+        message.header.scope = match (self.kind, self.gateway) {
+            (Kind::Local, _) => RouteScope::Host,
+            (Kind::Unicast, None) => RouteScope::Link,
+            _ => RouteScope::Universe,
         };
+        message.header.kind = match self.kind {
+            Kind::Unicast => RouteType::Unicast,
+            Kind::Local => RouteType::Local,
+            Kind::Blackhole => RouteType::BlackHole,
+            Kind::Unreachable => RouteType::Unreachable,
+            Kind::Prohibit => RouteType::Prohibit,
+        };
+        message.header.flags = if self.onlink { RouteFlags::OnLink } else { RouteFlags::empty() };
         let attributes = &mut message.attributes;
         attributes.push(RouteAttribute::Destination(self.destination.into()));
         attributes.push(RouteAttribute::Table(self.table));
@@ -229,7 +227,10 @@ pub fn next_hop(socket: &mut RequestSocket, destination: IpAddr, index: Option<u
     request.header.destination_prefix_length = host_prefix(destination);
     request.attributes.push(RouteAttribute::Destination(destination.into()));
     request.attributes.extend(index.map(RouteAttribute::Oif));
-    let route = socket.get("a route", socket.handle().route().get(request).execute()).ok()?;
+    let RouteNetlinkMessage::NewRoute(route) = socket.get("a route", RouteNetlinkMessage::GetRoute(request)).ok()?
+    else {
+        return None;
+    };
     let (mut index, mut gateway) = (None, None);
     for attribute in route.attributes {
         match attribute {

@@ -2,14 +2,14 @@
 
 use std::net::IpAddr;
 
+use libc::NETLINK_ROUTE;
 use libc::{RTM_DELRULE, RTM_NEWRULE};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::{
     AddressFamily,
     route::RouteProtocol,
-    rule::{RuleAction, RuleAttribute, RuleHeader, RuleMessage},
+    rule::{RuleAction, RuleAttribute, RuleMessage},
 };
-use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
 
 use crate::{NetlinkError, RequestSocket, batch::Batch, transport::NetlinkSocket};
@@ -62,20 +62,17 @@ impl Rule {
             }
         }
         let mut message = RuleMessage::default();
-        message.header = RuleHeader {
-            family: if self.ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet },
-            dst_len: self.to.map_or(0, |(_, prefix)| prefix),
-            src_len: self.from.map_or(0, |(_, prefix)| prefix),
-            action: RuleAction::ToTable,
-            ..RuleHeader::default()
-        };
+        message.header.family = if self.ipv6 { AddressFamily::Inet6 } else { AddressFamily::Inet };
+        message.header.dst_len = self.to.map_or(0, |(_, prefix)| prefix);
+        message.header.src_len = self.from.map_or(0, |(_, prefix)| prefix);
+        message.header.action = RuleAction::ToTable;
         let attributes = &mut message.attributes;
         attributes.push(RuleAttribute::Priority(self.priority));
         attributes.push(RuleAttribute::Table(self.table));
         attributes.push(RuleAttribute::Protocol(RouteProtocol::Static));
         attributes.extend(self.from.map(|(ip, _)| RuleAttribute::Source(ip)));
         attributes.extend(self.to.map(|(ip, _)| RuleAttribute::Destination(ip)));
-        attributes.extend(self.interface.clone().map(RuleAttribute::Iifname));
+        attributes.extend(self.interface.clone().map(RuleAttribute::IifName));
         attributes.extend(self.mark.map(RuleAttribute::FwMark));
         Ok(message)
     }
@@ -94,8 +91,7 @@ impl Rule {
 
     /// Adds the rule. It is not an error if the rule exists.
     pub fn add(&self, socket: &mut RequestSocket) -> Result<(), NetlinkError> {
-        let mut request = socket.handle().rule().add();
-        *request.message_mut() = self.message()?;
+        let request = socket.handle().rule().add(self.message()?);
         socket.execute("add", &self.describe(), &[Errno::EXIST], request.execute())
     }
 

@@ -23,7 +23,7 @@ pub enum Qdisc {
 /// Returns the indexes of the interfaces that have such a qdisc.
 pub fn qdiscs() -> Result<BTreeMap<u32, Qdisc>, NetlinkError> {
     let mut found = BTreeMap::new();
-    let mut socket = NetlinkSocket::open(netlink_sys::protocols::NETLINK_ROUTE)?;
+    let mut socket = NetlinkSocket::open(libc::NETLINK_ROUTE)?;
     socket.dump(libc::RTM_GETQDISC, &TcMessage::default(), "qdiscs", |_, payload| {
         let qdisc = match wire::attribute(payload, HEADER_LEN, libc::TCA_KIND) {
             Some(b"clsact\0") => Qdisc::Clsact,
@@ -37,9 +37,11 @@ pub fn qdiscs() -> Result<BTreeMap<u32, Qdisc>, NetlinkError> {
 
 /// Deletes the clsact qdisc of an interface.
 pub fn delete_clsact(socket: &mut RequestSocket, index: u32) -> Result<(), NetlinkError> {
-    let mut request = socket.handle().qdisc().del(index.cast_signed());
-    request.message_mut().header.parent = TcHandle::CLSACT;
-    request.message_mut().attributes.push(TcAttribute::Kind("clsact".to_owned()));
+    let mut message = TcMessage::default();
+    message.header.index = index.cast_signed();
+    message.header.parent = TcHandle::CLSACT;
+    message.attributes.push(TcAttribute::Kind("clsact".to_owned()));
+    let request = socket.handle().qdisc().del(message);
     socket.execute("delete", "a clsact qdisc", &[], request.execute())
 }
 
@@ -56,8 +58,9 @@ pub struct Filter {
 /// Returns the ingress or egress filters of an interface, in the order in which they run.
 pub fn filters(socket: &mut RequestSocket, index: u32, ingress: bool) -> Result<Vec<Filter>, NetlinkError> {
     let messages = socket.dump("tc filters", |handle| {
-        let request = handle.traffic_filter(index.cast_signed()).get();
-        if ingress { request.ingress() } else { request.egress() }.execute()
+        let mut request = handle.traffic_filter().dump();
+        request.message_mut().header.index = index.cast_signed();
+        if ingress { request.parent_ingress() } else { request.parent_egress() }.execute()
     })?;
     // The kernel also lists the head of each priority, with handle 0.
     Ok(messages.into_iter().map(Filter::from).filter(|filter| filter.handle != 0).collect())
@@ -102,7 +105,7 @@ mod tests {
             put(&mut options, 11, &9u32.to_ne_bytes());
             put(&mut payload, libc::TCA_KIND, kind);
             put(&mut payload, libc::TCA_OPTIONS, &options);
-            let Some(RouteNetlinkMessage::NewTrafficFilter(message)) = decode(libc::RTM_NEWTFILTER, &payload) else {
+            let Some(RouteNetlinkMessage::NewFilter(message)) = decode(libc::RTM_NEWTFILTER, &payload) else {
                 panic!("not a filter");
             };
             assert_eq!(Filter::from(message), Filter { priority: 1, handle: 7, name: name.into(), program });

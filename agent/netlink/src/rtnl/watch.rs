@@ -231,7 +231,7 @@ fn route_filter() -> [libc::sock_filter; 10] {
 
 #[cfg(test)]
 mod tests {
-    use netlink_sys::protocols::NETLINK_SOCK_DIAG;
+    use libc::NETLINK_SOCK_DIAG;
 
     use super::*;
     use crate::transport::NetlinkSocket;

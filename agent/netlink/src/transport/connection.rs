@@ -2,26 +2,28 @@
 //!
 //! Callers are synchronous threads, tasks on current-thread runtimes, and threads in other network
 //! namespaces, so a connection is polled in place. It reads and writes the queues of an [`Adapter`],
-//! and this module moves the bytes. That also exposes what the library discards: NLM_F_DUMP_INTR,
-//! the errno in NLMSG_DONE, and the fact that a message could not be decoded.
+//! and this module moves the bytes. That also lets it filter and sanitize messages before they are
+//! decoded.
 
 use std::{
     collections::VecDeque,
     fmt, io,
     ops::Range,
     pin::pin,
-    sync::{Mutex, MutexGuard, PoisonError},
-    task::{Context, Poll},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Wake, Waker},
 };
 
 use baton_host::lock;
-use bytes::BufMut;
-use futures_channel::mpsc::UnboundedReceiver;
-use futures_util::{FutureExt as _, Stream, StreamExt as _, TryStreamExt as _};
-use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use libc::NETLINK_ROUTE;
+use netlink_packet_core::{NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_sys::{AsyncSocket, Socket, SocketAddr, protocols::NETLINK_ROUTE};
-use rtnetlink::{Handle, MulticastGroup};
+use netlink_sys::{AsyncSocket, Socket, SocketAddr};
+use rtnetlink::{Handle, MulticastGroup, proto::NetlinkUnsolicitedStream};
 use rustix::io::Errno;
 
 use super::{
@@ -32,7 +34,7 @@ use super::{
     subscription::{Delivery, Subscription},
 };
 use crate::{
-    error::{NetlinkError, UNDECODABLE, setup_error},
+    error::{NetlinkError, UNDECODABLE, UNENCODABLE, setup_error},
     listener::attach_filter,
 };
 
@@ -103,13 +105,21 @@ impl RequestSocket {
         }
     }
 
-    /// Executes a request for one object.
-    pub(crate) fn get<T>(
+    /// Requests one object. The library's own lookups are not used, because it discards a link that was found by
+    /// an alternative name.
+    pub(crate) fn get(
         &mut self,
         object: &str,
-        request: impl Stream<Item = Result<T, rtnetlink::Error>>,
-    ) -> Result<T, NetlinkError> {
-        self.run("find", object, request.try_collect::<Vec<T>>(), &|_| true)?.value.pop().ok_or(UNDECODABLE)
+        request: RouteNetlinkMessage,
+    ) -> Result<RouteNetlinkMessage, NetlinkError> {
+        let mut request = NetlinkMessage::from(request);
+        request.header.flags = NLM_F_REQUEST;
+        let handle = self.handle();
+        let responses = async { handle.request(request)?.try_collect::<Vec<_>>().await };
+        match self.run("find", object, responses, &|_| true)?.value.pop().map(|response| response.payload) {
+            Some(NetlinkPayload::InnerMessage(message)) => Ok(message),
+            _ => Err(UNDECODABLE),
+        }
     }
 
     /// Executes a dump, and repeats it if it was interrupted. A dump that fails halfway or has an
@@ -143,12 +153,12 @@ impl RequestSocket {
         request: impl Future<Output = Result<T, rtnetlink::Error>>,
         is_wanted: &dyn Fn(&[u8]) -> bool,
     ) -> Result<Response<T>, NetlinkError> {
-        // The first poll hands the request to the connection, which then encodes it.
+        // The first poll encodes the request and hands it to the connection.
         let mut request = pin!(request);
-        if request.as_mut().now_or_never().is_some() {
-            return Err(NetlinkError::Transport { action: "send", errno: Errno::NOTCONN });
+        if drive(request.as_mut()).is_some() {
+            return Err(UNENCODABLE);
         }
-        (&mut self.connection).now_or_never();
+        drive(&mut self.connection);
 
         let Adapter { socket, queues } = self.connection.socket_mut();
         let Queues { outgoing, incoming } = queues.get_mut().unwrap_or_else(PoisonError::into_inner);
@@ -160,17 +170,36 @@ impl RequestSocket {
             }
         });
         // Let the connection retire the request, even if it has failed.
-        (&mut self.connection).now_or_never();
+        drive(&mut self.connection);
         let interrupted = exchanged?;
-        let value = request.now_or_never().and_then(Result::ok).ok_or(UNDECODABLE)?;
+        let value = drive(request).and_then(Result::ok).ok_or(UNDECODABLE)?;
         Ok(Response { value, objects, interrupted })
     }
+}
+
+/// Polls a future until it completes or has to wait. The library yields after every few dozen messages.
+fn drive<F: Future>(future: F) -> Option<F::Output> {
+    struct Woken(AtomicBool);
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Relaxed);
+        }
+    }
+    let woken = Arc::new(Woken(AtomicBool::new(true)));
+    let waker = Waker::from(Arc::clone(&woken));
+    let mut future = pin!(future);
+    while woken.0.swap(false, Relaxed) {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut Context::from_waker(&waker)) {
+            return Some(output);
+        }
+    }
+    None
 }
 
 /// An `rtnetlink` connection that receives multicast notifications.
 pub(crate) struct Notifications {
     connection: Connection,
-    decoded: UnboundedReceiver<(NetlinkMessage<RouteNetlinkMessage>, SocketAddr)>,
+    decoded: NetlinkUnsolicitedStream<RouteNetlinkMessage>,
     subscription: Subscription,
 }
 
@@ -195,8 +224,8 @@ impl Notifications {
         let delivery = self.subscription.receive(|message| incoming.push_back(sanitize(message))).await?;
         let mut missing = incoming.len();
         self.connection.socket_mut().queues().incoming = incoming;
-        (&mut self.connection).now_or_never();
-        while let Some((message, _)) = self.decoded.next().now_or_never().flatten() {
+        drive(&mut self.connection);
+        while let Some(Ok((message, _))) = drive(self.decoded.next()).flatten() {
             if let NetlinkPayload::InnerMessage(message) = message.payload {
                 missing -= 1;
                 visit(message);
@@ -231,16 +260,12 @@ impl Adapter {
 }
 
 impl AsyncSocket for Adapter {
-    fn new(protocol: isize) -> io::Result<Self> {
-        Ok(Self { socket: NetlinkSocket::new(Socket::new(protocol)?), queues: Mutex::default() })
+    fn from_socket(socket: Socket) -> io::Result<Self> {
+        Ok(Self { socket: NetlinkSocket::new(socket), queues: Mutex::default() })
     }
 
     fn socket_ref(&self) -> &Socket {
         &self.socket.socket
-    }
-
-    fn socket_mut(&mut self) -> &mut Socket {
-        &mut self.socket.socket
     }
 
     fn poll_send(&self, _: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
@@ -252,14 +277,15 @@ impl AsyncSocket for Adapter {
         self.poll_send(cx, bytes)
     }
 
-    fn poll_recv<B: BufMut>(&self, cx: &mut Context<'_>, buffer: &mut B) -> Poll<io::Result<()>> {
-        self.poll_recv_from(cx, buffer).map_ok(drop)
+    fn poll_recv(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<usize>> {
+        self.poll_recv_from(cx, buffer).map_ok(|(length, _)| length)
     }
 
-    fn poll_recv_from<B: BufMut>(&self, cx: &mut Context<'_>, buffer: &mut B) -> Poll<io::Result<SocketAddr>> {
+    fn poll_recv_from(&self, cx: &mut Context<'_>, buffer: &mut [u8]) -> Poll<io::Result<(usize, SocketAddr)>> {
         self.poll_recv_from_full(cx).map_ok(|(message, kernel)| {
-            buffer.put_slice(&message);
-            kernel
+            let length = message.len().min(buffer.len());
+            buffer[..length].copy_from_slice(&message[..length]);
+            (length, kernel)
         })
     }
 
@@ -280,13 +306,8 @@ mod tests {
     #[test]
     fn dump_that_fails_halfway_is_an_error_and_not_an_empty_list() {
         let mut socket = RequestSocket::open().unwrap();
-        let mut addresses = |index| {
-            socket.dump("addresses", |handle| {
-                let mut request = handle.address().get();
-                request.message_mut().header.index = index;
-                request.execute()
-            })
-        };
+        let mut addresses =
+            |index| socket.dump("addresses", |handle| handle.address().dump().match_ifindex(index).execute());
         let error = addresses(0x7fff_fff0).unwrap_err();
         assert_eq!(error.errno(), Some(Errno::NODEV), "{error}");
         assert!(!addresses(0).unwrap().is_empty(), "the next one is complete");
@@ -294,7 +315,7 @@ mod tests {
 
     #[test]
     fn dump_with_a_missing_object_is_an_error() {
-        let error = RequestSocket::open().unwrap().dump("interfaces", |handle| handle.link().get().execute().skip(1));
+        let error = RequestSocket::open().unwrap().dump("interfaces", |handle| handle.link().dump().execute().skip(1));
         assert_eq!(error.unwrap_err(), UNDECODABLE);
     }
 }

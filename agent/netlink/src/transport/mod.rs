@@ -18,7 +18,7 @@ pub(crate) mod wire;
 
 use std::{fmt, ops::Range, time::Duration};
 
-use netlink_packet_core::{Emitable, NLM_F_ACK_TLVS, NLM_F_DUMP, NLM_F_DUMP_INTR, NLMSG_DONE, NLMSG_ERROR};
+use netlink_packet_core::{Emitable, NLM_F_ACK_TLVS, NLM_F_DUMP, NLM_F_DUMP_INTR};
 use netlink_sys::{Socket, SocketAddr};
 use rustix::{
     io::{Errno, retry_on_intr},
@@ -42,6 +42,8 @@ const READS_MAX: usize = 1 << 16;
 const DUMP_ATTEMPTS: usize = 4;
 /// `rtnetlink` numbers its requests on the same socket from 1.
 const FIRST_SEQUENCE: u32 = 1 << 31;
+const NLMSG_ERROR: u16 = libc::NLMSG_ERROR as u16;
+const NLMSG_DONE: u16 = libc::NLMSG_DONE as u16;
 const NLMSGERR_ATTR_MSG: u16 = 1;
 
 /// A blocking netlink socket of any protocol.
@@ -63,13 +65,13 @@ impl NetlinkSocket {
     }
 
     /// Opens a request socket in the calling thread's network namespace.
-    pub(crate) fn open(protocol: isize) -> Result<Self, NetlinkError> {
+    pub(crate) fn open(protocol: i32) -> Result<Self, NetlinkError> {
         let socket = Socket::new(protocol).map_err(setup_error("the netlink socket"))?;
         socket.connect(&SocketAddr::new(0, 0)).map_err(setup_error("the netlink socket's peer"))?;
         socket.set_cap_ack(true).map_err(setup_error("NETLINK_CAP_ACK"))?;
         socket.set_ext_ack(true).map_err(setup_error("NETLINK_EXT_ACK"))?;
         // The kernel filters dumps only with strict checking (Linux 4.20). Callers also filter.
-        if socket.set_netlink_get_strict_chk(true).is_err() {
+        if socket.set_netlink_strict_chk(true).is_err() {
             tracing::debug!("this kernel does not filter dumps");
         }
         set_receive_queue(&socket, RECEIVE_QUEUE_BYTES)?;
@@ -92,7 +94,7 @@ impl NetlinkSocket {
         for from in (range.start..end).step_by(BATCH_MAX) {
             let to = end.min(from + BATCH_MAX);
             let first = self.take_sequences(to - from);
-            self.send(batch.stamp(from, to, first))?;
+            self.send(batch.stamp(from, to, first)?)?;
             self.read_until(|message| {
                 let position = from + message.sequence_number().wrapping_sub(first) as usize;
                 if message.message_type() != NLMSG_ERROR || position >= to {
@@ -111,7 +113,7 @@ impl NetlinkSocket {
     /// end of a transaction, but has queued all refusals when the call returns.
     pub(crate) fn send_transaction(&mut self, batch: &mut Batch, object: &str) -> Result<(), NetlinkError> {
         let first = self.take_sequences(batch.len());
-        self.send(batch.stamp(0, batch.len(), first))?;
+        self.send(batch.stamp(0, batch.len(), first)?)?;
         let mut result = Ok(());
         loop {
             let length = match recv(&self.socket, &mut self.buffer[..], RecvFlags::DONTWAIT) {
@@ -135,7 +137,7 @@ impl NetlinkSocket {
     /// Sends a request and returns the payload of its response. `object` appears in errors.
     pub(crate) fn get(&mut self, kind: u16, body: &impl Emitable, object: &str) -> Result<Vec<u8>, NetlinkError> {
         let mut payload = Vec::new();
-        let request = self.encode(kind, 0, body);
+        let request = self.encode(kind, 0, body)?;
         self.exchange(&request, "find", object, |message| payload = message.payload().to_vec())?;
         Ok(payload)
     }
@@ -149,7 +151,7 @@ impl NetlinkSocket {
         object: &str,
         mut visit: impl FnMut(u16, &[u8]),
     ) -> Result<bool, NetlinkError> {
-        let request = self.encode(kind, NLM_F_DUMP, body);
+        let request = self.encode(kind, NLM_F_DUMP, body)?;
         self.exchange(&request, "list", object, |message| {
             if !is_final(message) {
                 visit(message.message_type(), message.payload());
@@ -157,11 +159,11 @@ impl NetlinkSocket {
         })
     }
 
-    fn encode(&mut self, kind: u16, flags: u16, body: &impl Emitable) -> Vec<u8> {
+    fn encode(&mut self, kind: u16, flags: u16, body: &impl Emitable) -> Result<Vec<u8>, NetlinkError> {
         let mut batch = Batch::new();
         batch.push(kind, flags, body, 0);
         // The acknowledgment after a response stays queued, and is skipped by its sequence number.
-        batch.stamp(0, 1, self.take_sequences(1)).to_vec()
+        Ok(batch.stamp(0, 1, self.take_sequences(1))?.to_vec())
     }
 
     /// Sends one encoded request and calls `visit` for each message of the response, including the

@@ -1,7 +1,7 @@
 //! Reduces routing messages to the attributes that Baton reads, before `rtnetlink` decodes them.
 //!
-//! `rtnetlink` drops a whole message if it cannot decode one attribute, such as an alias that is
-//! not UTF-8 or a structure that a newer kernel has changed. A dropped link would be an interface
+//! `rtnetlink` rejects a whole message if it cannot decode one attribute, such as an alias that is
+//! not UTF-8 or a structure that a newer kernel has changed. A missing link would be an interface
 //! without a gate.
 
 use libc::{
@@ -11,6 +11,7 @@ use libc::{
     RTA_PRIORITY, RTA_TABLE, RTM_DELADDR, RTM_DELLINK, RTM_DELROUTE, RTM_DELRULE, RTM_NEWADDR, RTM_NEWLINK,
     RTM_NEWNEIGH, RTM_NEWROUTE, RTM_NEWRULE, RTM_NEWTFILTER, TCA_KIND, TCA_OPTIONS,
 };
+use netlink_packet_core::NLM_F_DUMP_INTR;
 
 use self::Keep::{Bytes, Ip, MacvlanMode, Nested, Text};
 use super::wire::{HEADER_LEN, Message, attribute, attributes, put, text};
@@ -73,6 +74,8 @@ pub(crate) fn sanitize(message: &Message<'_>) -> Vec<u8> {
     copy_attributes(&mut bytes, &payload[family_header_len..], schema);
     let length = bytes.len() as u32;
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
+    // `rtnetlink` would discard an interrupted dump, but the last attempt is used (see `retry_interrupted`).
+    bytes[6..8].copy_from_slice(&(message.flags() & !NLM_F_DUMP_INTR).to_ne_bytes());
     bytes
 }
 
@@ -104,7 +107,7 @@ pub(crate) fn decode(kind: u16, payload: &[u8]) -> Option<netlink_packet_route::
     use netlink_packet_core::ParseableParametrized as _;
     let length = (HEADER_LEN + payload.len()) as u32;
     let bytes = [&length.to_ne_bytes()[..], &kind.to_ne_bytes(), &[0; 10], payload].concat();
-    let sanitized = sanitize(&Message::new(&bytes));
+    let sanitized = sanitize(&Message::new(&bytes[..]).ok()?);
     netlink_packet_route::RouteNetlinkMessage::parse_with_param(&sanitized[HEADER_LEN..], kind).ok()
 }
 
@@ -127,6 +130,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_mark_of_an_interrupted_dump_is_removed() {
+        let flags = NLM_F_DUMP_INTR | netlink_packet_core::NLM_F_MULTIPART;
+        let bytes = [&24u32.to_ne_bytes()[..], &RTM_NEWADDR.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 16]].concat();
+        let sanitized = sanitize(&Message::new(&bytes[..]).unwrap());
+        assert_eq!(Message::new(&sanitized[..]).unwrap().flags(), netlink_packet_core::NLM_F_MULTIPART);
+    }
+
+    #[test]
     fn xdp_program_id_is_kept() {
         let (mut payload, mut xdp) = (vec![0; 16], Vec::new());
         put(&mut xdp, 2, &[1]);
@@ -141,7 +152,7 @@ mod tests {
         for (kind, header_len, attribute, value) in [
             (RTM_NEWLINK, 16, IFLA_IFALIAS, &b"caf\xe9\0"[..]),
             (RTM_NEWLINK, 16, libc::IFLA_TXQLEN, &[0; 8]),
-            (RTM_NEWADDR, 8, IFA_LOCAL, &[8]),
+            (RTM_NEWADDR, 8, IFA_LOCAL, &[8; 3]),
         ] {
             let mut payload = vec![0; header_len];
             put(&mut payload, attribute, value);

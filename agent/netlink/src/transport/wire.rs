@@ -1,9 +1,9 @@
 //! Iteration over undecoded messages and attributes.
 
-use netlink_packet_core::{NLA_HEADER_SIZE, NetlinkBuffer, NlasIterator};
+use netlink_packet_core::{NLA_HEADER_SIZE, NetlinkBuffer, NetlinkHeader, NlaBuffer};
 
 /// The length of `struct nlmsghdr`.
-pub(crate) const HEADER_LEN: usize = 16;
+pub(crate) const HEADER_LEN: usize = NetlinkHeader::LEN;
 
 pub(crate) type Message<'a> = NetlinkBuffer<&'a [u8]>;
 
@@ -16,7 +16,7 @@ pub(crate) const fn align(len: usize) -> usize {
 pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>> {
     std::iter::from_fn(move || {
         // Check for the end first, because the decoding error would allocate.
-        let message = (!datagram.is_empty()).then(|| NetlinkBuffer::new_checked(datagram).ok())??;
+        let message = (!datagram.is_empty()).then(|| NetlinkBuffer::new(datagram).ok())??;
         datagram = datagram.get(align(message.length() as usize)..).unwrap_or_default();
         Some(message)
     })
@@ -25,10 +25,16 @@ pub(crate) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Message<'_>>
 /// Returns the type and value of each attribute after a family header of `header_len` bytes, up to
 /// the first malformed one.
 pub(crate) fn attributes(payload: &[u8], header_len: usize) -> impl Iterator<Item = (u16, &[u8])> {
-    let attributes = NlasIterator::new(payload.get(header_len..).unwrap_or_default());
-    attributes.map_while(Result::ok).map(|attribute| {
-        let (kind, length) = (attribute.kind(), usize::from(attribute.length()));
-        (kind, &attribute.into_inner()[NLA_HEADER_SIZE..length])
+    decodable_attributes(payload, header_len).map(|attribute| (attribute.kind_bare(), attribute.value()))
+}
+
+/// Like [`attributes`], for the libraries' decoders. `NlasIterator` would reject the whole list.
+pub(crate) fn decodable_attributes(payload: &[u8], header_len: usize) -> impl Iterator<Item = NlaBuffer<'_>> {
+    let mut rest = payload.get(header_len..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let attribute = (!rest.is_empty()).then(|| NlaBuffer::new(rest).ok())??;
+        rest = rest.get(align(attribute.length().into())..).unwrap_or_default();
+        Some(attribute)
     })
 }
 

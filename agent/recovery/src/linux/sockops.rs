@@ -45,19 +45,19 @@ impl SocketEvents {
         let cgroup = root_cgroup().context("the root of cgroup v2 is not mounted")?;
         let cookie = netns_cookie().context("the kernel has no network namespace cookies (Linux 5.15)")?;
         let mut loader = EbpfLoader::new();
-        loader.btf(None).map_max_entries("TRACKED_VIPS", vips.len() as u32);
+        loader.map_max_entries("TRACKED_VIPS", vips.len() as u32);
         let mut object = baton_host::transient::retry(|| loader.load(OBJECT)).context("cannot create the BPF maps")?;
         let mut take = |name| object.take_map(name).with_context(|| format!("the BPF object has no map {name}"));
         let ring = RingBuf::try_from(take("CONNECTIONS")?)?;
         let mut words = Array::try_from(take("TRACKER")?)?;
         let mut tracked: HashMap<_, [u8; 16], u8> = take("TRACKED_VIPS")?.try_into()?;
-        words.set(NETNS_COOKIE, cookie, 0)?;
+        words.set(NETNS_COOKIE, &cookie, 0)?;
         for vip in vips {
             let address = match vip {
                 IpAddr::V4(address) => address.to_ipv6_mapped(),
                 IpAddr::V6(address) => *address,
             };
-            tracked.insert(address.octets(), 0, 0)?;
+            tracked.insert(&address.octets(), &0, 0)?;
         }
         let program: &mut SockOps = object.program_mut("track_tcp").context("no sockops program")?.try_into()?;
         baton_host::transient::retry(|| program.load()).map_err(|error| {

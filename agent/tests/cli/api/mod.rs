@@ -26,7 +26,7 @@ use baton_telemetry::{
     event::Event,
     notice::{Notice, NoticeKind},
 };
-use rand::{Rng as _, RngCore as _, SeedableRng as _, rngs::StdRng};
+use rand::{Rng as _, RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use self::servers::{Servers, record, report};
 
@@ -276,7 +276,7 @@ fn control_socket_rejects_malformed_requests() {
     {
         assert!(line.starts_with(start), "{line}");
     }
-    let seed = StdRng::from_os_rng().random();
+    let seed = rand::make_rng::<StdRng>().random();
     let mut random = StdRng::seed_from_u64(seed);
     for _ in 0..200 {
         let mut bytes = vec![0; random.random_range(0..8_000)];
@@ -421,7 +421,7 @@ fn http_serves_metrics_status_and_a_page() {
 #[test]
 fn http_server_survives_malformed_requests() {
     let servers = Servers::start();
-    let seed = StdRng::from_os_rng().random();
+    let seed = rand::make_rng::<StdRng>().random();
     let mut random = StdRng::seed_from_u64(seed);
     for _ in 0..100 {
         let mut bytes = vec![0; random.random_range(0..8_000)];

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
-use rand::{Rng, SeedableRng, rngs::SmallRng, seq::SliceRandom};
+use rand::{RngExt, SeedableRng, rngs::SmallRng, seq::SliceRandom};
 
 use crate::faults::ROUTER_FAILOVER;
 

@@ -1,7 +1,7 @@
 //! Random faults with lost, late and duplicated messages and entries. No two nodes may serve a
 //! group at once, and one must serve it after the faults end.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::*;
 

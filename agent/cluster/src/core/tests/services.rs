@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use super::{
     conditions::{epoch, may_move_to},

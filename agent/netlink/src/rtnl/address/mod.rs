@@ -27,7 +27,7 @@ use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use netlink_packet_route::{
     AddressFamily,
-    address::{AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope, CacheInfo},
+    address::{AddressAttribute, AddressCacheInfo, AddressFlags, AddressMessage, AddressScope},
 };
 use rustix::io::Errno;
 
@@ -136,20 +136,17 @@ impl Address {
     }
 
     fn message(&self) -> AddressMessage {
-        let mut flags = AddressFlags::Nodad;
-        flags.set(AddressFlags::Noprefixroute, !self.prefix_route);
+        let mut flags = AddressFlags::NoDad;
+        flags.set(AddressFlags::NoPrefixRoute, !self.prefix_route);
         let mut message = AddressMessage::default();
-        message.header = AddressHeader {
-            family: if self.ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 },
-            prefix_len: self.prefix,
-            scope: match self.scope {
-                Scope::Universe => AddressScope::Universe,
-                Scope::Link => AddressScope::Link,
-                Scope::Host => AddressScope::Host,
-            },
-            index: self.index,
-            ..AddressHeader::default()
+        message.header.family = if self.ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+        message.header.prefix_len = self.prefix;
+        message.header.scope = match self.scope {
+            Scope::Universe => AddressScope::Universe,
+            Scope::Link => AddressScope::Link,
+            Scope::Host => AddressScope::Host,
         };
+        message.header.index = self.index;
         message.attributes =
             vec![AddressAttribute::Local(self.ip), AddressAttribute::Address(self.ip), AddressAttribute::Flags(flags)];
         if let (Some(label), IpAddr::V4(_)) = (&self.label, self.ip) {
@@ -175,7 +172,7 @@ fn seconds(lifetime: Option<Duration>) -> u32 {
 }
 
 fn lifetimes(valid: u32, preferred: u32) -> AddressAttribute {
-    let mut lifetimes = CacheInfo::default();
+    let mut lifetimes = AddressCacheInfo::default();
     lifetimes.ifa_valid = valid;
     lifetimes.ifa_preferred = preferred;
     AddressAttribute::CacheInfo(lifetimes)
@@ -220,7 +217,7 @@ impl AssignedAddress {
             // On a point-to-point link, IFA_ADDRESS is the peer's address and IFA_LOCAL is ours.
             ip: local.or(peer)?,
             prefix: message.header.prefix_len,
-            unusable: tentative || flags.contains(AddressFlags::Dadfailed),
+            unusable: tentative || flags.contains(AddressFlags::DadFailed),
             deprecated: flags.contains(AddressFlags::Deprecated),
         })
     }
@@ -239,7 +236,7 @@ pub fn list_in_order(socket: &mut RequestSocket, index: u32) -> Result<Vec<Assig
 
 /// Returns the addresses with a limited lifetime, such as those from DHCP or from router advertisements.
 pub fn leased(socket: &mut RequestSocket) -> Result<Vec<IpAddr>, NetlinkError> {
-    let mut messages = socket.dump("addresses", |handle| handle.address().get().execute())?;
+    let mut messages = socket.dump("addresses", |handle| handle.address().dump().execute())?;
     messages.retain(|message| u32::from(message.header.flags.bits()) & AddressFlags::Permanent.bits() == 0);
     Ok(messages.iter().filter_map(AssignedAddress::from_message).map(|address| address.ip).collect())
 }
@@ -270,9 +267,7 @@ fn dump(
     index: u32,
     is_wanted: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Vec<AssignedAddress>, NetlinkError> {
-    let messages = dump_messages(socket, index, is_wanted)?;
-    let addresses = messages.iter().filter_map(AssignedAddress::from_message);
-    Ok(addresses.filter(|address| index == 0 || address.index == index).collect())
+    Ok(dump_messages(socket, index, is_wanted)?.iter().filter_map(AssignedAddress::from_message).collect())
 }
 
 fn dump_messages(
@@ -280,12 +275,10 @@ fn dump_messages(
     index: u32,
     is_wanted: &dyn Fn(&[u8]) -> bool,
 ) -> Result<Vec<AddressMessage>, NetlinkError> {
-    let request = |handle: rtnetlink::Handle| {
-        let mut request = handle.address().get();
-        request.message_mut().header.index = index;
-        request.execute()
-    };
-    match socket.dump_filtered("addresses", request, is_wanted) {
+    let request = |handle: rtnetlink::Handle| handle.address().dump().match_ifindex(index).execute();
+    // An old kernel ignores the filter. The index is the last field of `struct ifaddrmsg`.
+    let is_wanted = |payload: &[u8]| (index == 0 || wire::u32_at(payload, 4) == Some(index)) && is_wanted(payload);
+    match socket.dump_filtered("addresses", request, &is_wanted) {
         // An interface that has been removed has no addresses.
         Err(error) if error.errno() == Some(Errno::NODEV) => Ok(Vec::new()),
         result => result,

@@ -93,7 +93,7 @@ impl Renewals {
 }
 
 fn has_form_of_vip(message: &AddressMessage) -> bool {
-    let form = AddressFlags::Deprecated | AddressFlags::Noprefixroute;
+    let form = AddressFlags::Deprecated | AddressFlags::NoPrefixRoute;
     message.attributes.iter().any(|it| matches!(it, AddressAttribute::Flags(flags) if flags.contains(form)))
 }
 

@@ -1,7 +1,7 @@
 //! What a host does in one tick: it delivers messages and executor reports, steps its core, and
 //! executes the commands.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{ExecutorReport, Lab, TICK};
 use crate::{
