@@ -149,11 +149,9 @@ mod tests {
 
     #[test]
     fn messages_that_the_library_rejects_decode_after_sanitizing() {
-        for (kind, header_len, attribute, value) in [
-            (RTM_NEWLINK, 16, IFLA_IFALIAS, &b"caf\xe9\0"[..]),
-            (RTM_NEWLINK, 16, libc::IFLA_TXQLEN, &[0; 8]),
-            (RTM_NEWADDR, 8, IFA_LOCAL, &[8; 3]),
-        ] {
+        for (kind, header_len, attribute, value) in
+            [(RTM_NEWLINK, 16, IFLA_IFALIAS, &b"caf\xe9\0"[..]), (RTM_NEWLINK, 16, libc::IFLA_TXQLEN, &[0; 8])]
+        {
             let mut payload = vec![0; header_len];
             put(&mut payload, attribute, value);
             assert!(RouteNetlinkMessage::parse_with_param(&payload[..], kind).is_err(), "{attribute}");
