@@ -15,7 +15,7 @@ use baton_host::clock;
 use baton_types::ids::{MILLISECOND, Nanos};
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 
-use crate::{realtime, safety};
+use crate::{lock, realtime, safety};
 
 const TICK_NS: Nanos = 1_000_000;
 /// Shorter delays are not recorded.
@@ -52,6 +52,7 @@ fn repeat(mut scenario: impl FnMut() -> Result<()>, report: fn(&Stalled)) -> Res
             Some(stalled) if !safety::was_violated() => report(stalled),
             _ => return Err(error),
         }
+        lock::stop_sharing();
     }
     scenario()
 }
