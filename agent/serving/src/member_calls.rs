@@ -1,8 +1,9 @@
 //! Carries [`MemberRequest`]s and their replies between agents.
 
 use std::{
+    collections::BTreeSet,
     pin::pin,
-    sync::{Arc, OnceLock, Weak},
+    sync::{Arc, Mutex, OnceLock, Weak},
     time::Duration,
 };
 
@@ -10,7 +11,7 @@ use anyhow::{Result, anyhow, bail, ensure};
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{Semaphore, mpsc},
+    sync::mpsc,
     time::{Instant, sleep, timeout},
 };
 
@@ -21,7 +22,7 @@ use crate::{
 };
 use baton_backplane::channel::Channel;
 use baton_cluster::ids::VoterId;
-use baton_host::{tasks, workers};
+use baton_host::{lock, tasks, workers};
 use baton_rollout::protocol::{MemberReply, MemberRequest};
 
 /// The most messages in the inbox, and the most requests that are executed at a time.
@@ -74,16 +75,16 @@ impl MemberCalls {
     }
 
     pub async fn call(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<MemberReply> {
-        // Every request can be repeated, so one that a restart in place or a lost connection has swallowed is sent again.
+        // Every request can be repeated, so one that a restart in place has swallowed is sent again.
         for _ in 0..ATTEMPTS {
             if let Some(reply) = self.attempt(node, peer, request.clone()).await? {
                 return Ok(reply);
             }
         }
-        Err(anyhow!("its agent keeps restarting, or the connection to it keeps failing; see its agent log"))
+        Err(anyhow!("its agent keeps restarting; see its agent log"))
     }
 
-    /// Returns `None` if the other agent has restarted, or the connection was replaced.
+    /// Returns `None` if the other agent has restarted.
     async fn attempt(&self, node: &NodeHandle, peer: VoterId, request: MemberRequest) -> Result<Option<MemberReply>> {
         let before = wait_for_connection(node, peer).await?;
         ensure!(before.supports(peer, request.protocol()), "it runs an older version of Baton; upgrade it first");
@@ -92,8 +93,14 @@ impl MemberCalls {
             MemberRequest::Validate { .. } => SLOW_TIMEOUT + baton_config::Haproxy::RELOAD_TIMEOUT,
             _ => SLOW_TIMEOUT,
         };
-        let reconnections = self.reconnections(peer);
-        let send = |number| node.send_message(peer, &PeerMessage::Rollout(RolloutMessage::Request(number, request)));
+        let mut reconnections = self.reconnections(peer);
+        let message = OnceLock::new();
+        let send = |number| {
+            node.send_message(
+                peer,
+                message.get_or_init(|| PeerMessage::Rollout(RolloutMessage::Request(number, request))),
+            );
+        };
         let mut call = pin!(self.calls.call(peer, time_limit, send));
         loop {
             if let Ok(outcome) = timeout(CHECK_INTERVAL, &mut call).await {
@@ -105,11 +112,18 @@ impl MemberCalls {
                 }
             }
             let now = in_time(node.snapshot()).await?;
-            if now.peer(peer).incarnation != before.peer(peer).incarnation || self.reconnections(peer) != reconnections
-            {
+            if now.peer(peer).incarnation != before.peer(peer).incarnation {
                 return Ok(None);
             }
             ensure!(now.receives_heartbeats(peer), "its agent has stopped; try again");
+            // The old connection may have swallowed the request or its reply. The number stays the same, so a
+            // slow request completes even if the connection is replaced again and again.
+            let earlier = std::mem::replace(&mut reconnections, self.reconnections(peer));
+            if earlier != reconnections
+                && let Some(message) = message.get()
+            {
+                node.send_message(peer, message);
+            }
         }
     }
 
@@ -135,6 +149,25 @@ async fn wait_for_connection(node: &NodeHandle, peer: VoterId) -> Result<Arc<Sna
     }
 }
 
+/// The senders and numbers of the requests that are being executed.
+type Executing = Arc<Mutex<BTreeSet<(VoterId, u64)>>>;
+
+/// Marks a request as being executed until it is dropped.
+struct Slot(Executing, (VoterId, u64));
+
+impl Slot {
+    fn take(executing: &Executing, request: (VoterId, u64)) -> Option<Self> {
+        let mut all = lock(executing);
+        (all.len() < INBOX_MAX && all.insert(request)).then(|| Self(Arc::clone(executing), request))
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        lock(&self.0).remove(&self.1);
+    }
+}
+
 /// Executes the requests of other members, and delivers their replies.
 pub async fn serve(
     node: &NodeHandle,
@@ -142,19 +175,21 @@ pub async fn serve(
     inbox: &mut mpsc::Receiver<(VoterId, RolloutMessage)>,
 ) {
     node.exchange.requests.get_or_init(|| Arc::downgrade(&requests));
-    let slots = Arc::new(Semaphore::new(INBOX_MAX));
+    let executing = Executing::default();
     while let Some((from, message)) = inbox.recv().await {
         match message {
             RolloutMessage::Reply(number, answer) => node.exchange.calls.deliver(from, number, answer),
             RolloutMessage::Request(number, request) => {
-                // Without a free slot, the request times out on the other member.
-                let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else { continue };
+                // A repetition is answered by the first execution. Without a free slot, the request times out on
+                // the other member.
+                let Some(slot) = Slot::take(&executing, (from, number)) else { continue };
                 let requests = Arc::clone(&requests);
                 let node = node.clone();
                 tasks::spawn(workers::request(async move {
                     let answer = requests.answer(from, request).await.map_err(|error| format!("{error:#}"));
-                    node.send_message(from, &PeerMessage::Rollout(RolloutMessage::Reply(number, answer)));
+                    // A repetition that follows a lost reply must not be ignored.
                     drop(slot);
+                    node.send_message(from, &PeerMessage::Rollout(RolloutMessage::Reply(number, answer)));
                 }));
             }
         }
