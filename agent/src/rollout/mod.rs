@@ -152,12 +152,7 @@ impl Rollouts {
 
     /// Appends an entry, and returns when this member has applied it.
     async fn propose(&self, entry: RevisionEntry) -> Result<()> {
-        let commit = async {
-            let index = self.node.propose(Entry::Revision(entry)).await.map_err(|error| anyhow!(error))?;
-            self.node.wait_for(|snapshot| snapshot.core.state().applied >= index).await;
-            Ok(())
-        };
-        self.node.commit_in_time(commit).await?
+        self.node.commit(Entry::Revision(entry)).await
     }
 
     /// Restarts the agent in place, and returns only if that is refused.

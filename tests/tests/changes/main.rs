@@ -4,6 +4,7 @@ mod admin_key;
 mod ansible;
 mod commands;
 mod configuration;
+mod disturbances;
 mod files;
 mod health_gate;
 mod keys;

@@ -182,8 +182,9 @@ impl Dispatcher {
             Envelope::Propose(entry, reply) => {
                 let quorum = Arc::clone(&self.quorum);
                 spawn_local(async move {
-                    let applied = quorum.propose(entry).await.map_err(|error| error.to_string());
-                    drop(reply.send(applied.and_then(|applied| applied.outcome.map(|()| applied.index))));
+                    let applied = quorum.propose(entry).await.map_err(anyhow::Error::from);
+                    let index = applied.and_then(|it| it.outcome.map(|()| it.index).map_err(anyhow::Error::msg));
+                    drop(reply.send(index));
                 });
             }
             Envelope::Routers(routers) => self.routers = routers,

@@ -28,6 +28,7 @@ use baton_cluster::{
 use baton_host::{causes::causes, clock, repeats::LogThrottle};
 use baton_netlink::watch::Event as NetworkEvent;
 use baton_node::{Input, Reply};
+use baton_quorum::ProposeError;
 use baton_resources::{Notifier, ResourceEvent};
 use baton_restart_helper::HelperProcess;
 
@@ -49,7 +50,7 @@ pub(super) enum Envelope {
     /// An encoded message for another member.
     Send(VoterId, Vec<u8>),
     /// An entry to propose. The response is its index.
-    Propose(Entry, oneshot::Sender<Result<Index, String>>),
+    Propose(Entry, oneshot::Sender<anyhow::Result<Index>>),
     /// The groups for which this node forwards stateful flows.
     Routers(Vec<(GroupId, Routing)>),
     Ports(Ports),
@@ -212,20 +213,40 @@ impl NodeHandle {
     }
 
     /// Appends an entry to the log, and returns its index.
-    pub async fn propose(&self, entry: Entry) -> Result<Index, String> {
+    async fn propose(&self, entry: Entry) -> anyhow::Result<Index> {
         let (reply, response) = oneshot::channel();
         self.enqueue(Envelope::Propose(entry, reply));
-        response.await.unwrap_or_else(|_| Err("the agent is stopping".to_owned()))
+        response.await.unwrap_or_else(|_| Err(anyhow::anyhow!("the agent is stopping")))
     }
 
-    /// Like [`Self::propose`], for an entry that may be applied twice. It outlasts a change of the
+    /// Appends an entry at most once, and returns when this member has applied it. Waits for an election if
+    /// the leader has just failed.
+    pub async fn commit(&self, entry: Entry) -> anyhow::Result<()> {
+        let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
+        loop {
+            let attempt = async {
+                let index = self.propose(entry.clone()).await?;
+                self.wait_for(|snapshot| snapshot.core.state().applied >= index).await;
+                anyhow::Ok(())
+            };
+            let result = self.commit_in_time(attempt).await?;
+            let lacks_leader =
+                result.as_ref().is_err_and(|error| error.downcast_ref() == Some(&ProposeError::NoLeader));
+            if !lacks_leader || tokio::time::Instant::now() >= deadline {
+                return result;
+            }
+            tokio::time::sleep(PROPOSAL_INTERVAL).await;
+        }
+    }
+
+    /// Appends an entry that may be applied twice, and returns its index. It outlasts a change of the
     /// leader, which often follows a takeover.
     pub async fn propose_repeatable(&self, entry: Entry) -> Result<Index, String> {
         let deadline = tokio::time::Instant::now() + ELECTION_TIMEOUT;
         loop {
             match self.propose(entry.clone()).await {
                 Err(_) if tokio::time::Instant::now() < deadline => tokio::time::sleep(PROPOSAL_INTERVAL).await,
-                result => return result,
+                result => return result.map_err(|error| error.to_string()),
             }
         }
     }
