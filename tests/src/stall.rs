@@ -40,6 +40,8 @@ impl fmt::Display for Stalled {
 
 /// Runs a scenario, and repeats it only if [`StallMeter::explain`] has attributed its failure to a
 /// stall. Only a run without a failure passes, and a safety violation is never repeated.
+///
+/// The scenario should take the lab's lock itself, so that a repetition gets the whole machine.
 pub fn repeat_if_stalled(scenario: impl FnMut() -> Result<()>) -> Result<()> {
     // `cargo xtask test` lists these lines in its summary.
     repeat(scenario, |stalled| eprintln!("REPEATED: {stalled}"))

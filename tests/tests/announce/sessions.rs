@@ -22,10 +22,13 @@ use super::{
 };
 
 fn with_each_daemon(scenario: impl Fn(Daemon) -> Result<()>) -> Result<()> {
-    let _lock = Exclusive::take()?;
-    [Daemon::Bird, Daemon::Frr]
-        .into_iter()
-        .try_for_each(|daemon| repeat_if_stalled(|| scenario(daemon)).with_context(|| format!("with {daemon:?}")))
+    [Daemon::Bird, Daemon::Frr].into_iter().try_for_each(|daemon| {
+        repeat_if_stalled(|| {
+            let _lock = Exclusive::take()?;
+            scenario(daemon)
+        })
+        .with_context(|| format!("with {daemon:?}"))
+    })
 }
 
 fn fabric(scene: &mut Scene) -> Result<&mut Fabric> {
@@ -133,14 +136,16 @@ fn a_graceful_restart_of_the_owners_daemon_goes_unnoticed() -> Result<()> {
 
 #[test]
 fn a_router_that_forwards_without_its_daemon_goes_unnoticed() -> Result<()> {
-    let _lock = Exclusive::take()?;
-    repeat_if_stalled(|| goes_unnoticed(Daemon::Bird, |scene, _| fabric(scene)?.leaf_daemons[0].kill()))
+    repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
+        goes_unnoticed(Daemon::Bird, |scene, _| fabric(scene)?.leaf_daemons[0].kill())
+    })
 }
 
 #[test]
 fn a_move_to_a_node_whose_route_is_filtered_is_undone() -> Result<()> {
-    let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
         let (mut scene, owner) =
             start(routed(Routing::leaf_spine(Daemon::Bird), Spec::standard("filtered"))?, agents())?;
         let leaf = fabric(&mut scene)?.leaves[1 - owner].name.clone();

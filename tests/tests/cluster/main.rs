@@ -118,8 +118,11 @@ fn assert_keeps_serving(scene: &Scene, node: usize, span: Duration) -> Result<()
     wait_until_serving(scene, node)?;
     let report = scene.probe.report(from, to);
     let is_only_responder = scene.probe.first_response_from_other(from, node).is_none();
-    ensure!(is_only_responder && report.lost * 20 < report.sent, "node {node} has stopped serving: {report:?}");
-    Ok(())
+    if is_only_responder && report.lost * 20 < report.sent {
+        return Ok(());
+    }
+    let stopped = anyhow::anyhow!("node {node} has stopped serving: {report:?}");
+    scene.stall.explain((from, to), scene.harmless_stall_ns(), Err(stopped))
 }
 
 /// Checks that no node responds on the VIPs during [`QUIET_PERIOD`].

@@ -53,8 +53,8 @@ fn with_pair(scenario: impl Fn(&mut Scene, usize) -> Result<()>) -> Result<()> {
 }
 
 fn with_agents(configure: impl Fn(Baton) -> Baton, scenario: impl Fn(&mut Scene, usize) -> Result<()>) -> Result<()> {
-    let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
         let mut scene = lab()?.start(Box::new(configure(agents()?)))?;
         let owner = scene.wait_until_steady(TIMEOUT)?;
         wait_until_paired(&scene)?;

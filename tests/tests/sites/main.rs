@@ -95,8 +95,8 @@ fn in_guests(traits: &[Trait]) -> Result<()> {
 
 /// Runs a scenario, which gets the owner, on a healthy cluster. The cluster must be healthy again afterward.
 fn on_site(traits: &[Trait], product: Product, scenario: impl Fn(&mut Exercise, usize) -> Result<()>) -> Result<()> {
-    let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
         let (site, builder) = Site::build(traits, product)?;
         Exercise::start(site, builder, product, None)?.step("the scenario", &scenario)
     })

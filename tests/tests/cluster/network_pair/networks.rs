@@ -39,8 +39,8 @@ fn behind_a_distributed_gateway_the_node_with_the_clients_wins() -> Result<()> {
 
 #[test]
 fn beacons_arrive_on_a_network_that_does_not_flood_them() -> Result<()> {
-    let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
         let builder = lab()?;
         builder.lab.network_faults().stop_flooding()?;
         let mut scene = builder.start(Box::new(agents()?))?;

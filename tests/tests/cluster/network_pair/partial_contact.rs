@@ -111,8 +111,8 @@ fn without_beacons_a_partner_is_found_by_the_last_of_many_groups() -> Result<()>
 
 #[test]
 fn an_owner_with_a_hung_disk_gives_way_only_when_its_service_fails() -> Result<()> {
-    let _lock = Exclusive::take()?;
     repeat_if_stalled(|| {
+        let _lock = Exclusive::take()?;
         let builder = lab()?;
         let _disks = Disk::for_raft_logs(&builder.lab)?;
         let check = "[[group.resource]]\nname = \"page\"\nkind = \"check\"\ncommand = [\"/bin/sh\", \"-c\", \"test ! -e {lab}/broken-$BATON_NODE\"]\ninterval = \"200ms\"\n";
