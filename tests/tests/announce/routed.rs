@@ -313,9 +313,10 @@ fn a_move_behind_strict_urpf_fails_and_resets_its_connections() -> Result<()> {
     let (scene, old) = start(builder, agents())?;
     let stream = scene.lab.client()?.ns.run(|| TcpStream::connect((VIP4, 80)))??;
     echo(&stream)?;
+    // The client never waits for a reply, because a single silent client cannot be told from a dead one.
     let client = thread::spawn(move || -> Result<()> {
         loop {
-            echo(&stream)?;
+            (&stream).write_all(b"request")?;
             thread::sleep(Duration::from_millis(20));
         }
     });
