@@ -90,9 +90,10 @@ fn configure_haproxy(lab: &Lab, machine: &Machine, address: Ipv4Addr) -> Result<
     Ok(fs::write(proxy::file(lab, machine), configuration)?)
 }
 
-/// Starts the cluster, and HAProxy on a machine without Baton, whose address is returned.
+/// Starts the pair, and HAProxy on a machine without Baton, whose address is returned.
 fn start(has_nftables: bool) -> Result<(Scene, Proc, Ipv4Addr)> {
-    let builder = Scene::builder(Spec { backends: 1, ..Spec::standard("overhead") })?.without_probe();
+    let spec = Spec { arbiter: false, backends: 1, ..Spec::standard("overhead") };
+    let builder = Scene::builder(spec)?.with_gateway()?.without_probe();
     let (lab, plain) = (&builder.lab, &builder.lab.backends[0]);
     let (address, address6) = plain.client_addresses.context("the machine is not on the client network")?;
     configure_haproxy(lab, plain, address)?;
@@ -104,7 +105,7 @@ fn start(has_nftables: bool) -> Result<(Scene, Proc, Ipv4Addr)> {
     let files: Vec<_> =
         lab.nodes.iter().map(|node| format!("{} = \"{}\"", node.name, proxy::file(lab, node).display())).collect();
     let section = format!("[[group.haproxy]]\nconfig = {{ {} }}", files.join(", "));
-    let mut agents = Baton::new(Profile::adaptive()).with_resources(&section);
+    let mut agents = Baton::new(Profile::adaptive()).network_pair().with_resources(&section);
     if has_nftables {
         agents = lab.nodes.iter().fold(agents, |agents, node| agents.with_nftables_gate(&node.name));
     }
