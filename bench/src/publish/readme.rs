@@ -36,7 +36,7 @@ const LINES: [Line; 3] = [
         cell: |row| Figure::of_trials(row, "hanging_percent").show(0, "%"),
     },
     Line {
-        label: "Connections that a planned switchover breaks, of 100",
+        label: "Connections that a planned switchover breaks, of about 100",
         section: "switchover",
         systems: ["baton", "keepalived-1s", "keepalived-0.01s"],
         // A system's first row is the switchover, and its second the baseline.
