@@ -74,13 +74,16 @@ pub fn wait_for_file_content(
     done.with_context(|| format!("the file contains {last:?}; the members' logs:\n{}", scene.system.logs()))
 }
 
-/// Returns the new owner's record of the last failover.
+/// Returns the new owner's record of the last failover. Waits if it has none, because clients are served before a
+/// record is published.
 pub fn last_failover(scene: &mut Scene, new_owner: usize) -> Result<FailoverRecord> {
     let Scene { system, lab, .. } = scene;
     let args = ["events", "--failovers", "--json"];
-    let events = system.guests().context("the nodes are not guests")?.command(lab, new_owner, &args)?;
-    let last = events.lines().last().context("the new owner has recorded no failover")?;
-    let event: Event = serde_json::from_str(last).context("invalid event")?;
+    let guests = system.guests().context("the nodes are not guests")?;
+    let last = wait::until_some(Duration::from_secs(60), "the new owner to record a failover", || {
+        Ok(guests.command(lab, new_owner, &args)?.lines().last().map(str::to_owned))
+    })?;
+    let event: Event = serde_json::from_str(&last).context("invalid event")?;
     event.failover().cloned().context("the event is not a failover")
 }
 
