@@ -45,7 +45,11 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     command.arg("--cache").arg(target_dir().join("vm")).arg("--guest").arg(file("baton-guest")?);
     command.args(&arguments.words);
     if needs_agent {
-        command.env("BATON_BIN", file("baton")?);
+        let agent = match std::env::var_os("BATON_BIN") {
+            Some(chosen) => std::path::absolute(chosen)?,
+            None => file("baton")?.clone(),
+        };
+        command.env("BATON_BIN", agent);
     } else if test_name == "steer" {
         command.arg("--gate").arg(file("baton-gate")?);
     } else if test_name == "kernels" {
