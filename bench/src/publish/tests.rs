@@ -63,7 +63,7 @@ fn failed_sections_are_published_without_figures() {
     assert_eq!(page.matches("# Incomplete: this command failed.").count(), SECTIONS.len());
     assert!(!page.contains("| 0") && !page.contains("| never"), "{page}");
     let readme = fs::read_to_string(root.path().join(README)).unwrap();
-    assert!(readme.contains("of 100 | no result | no result | no result | no result |"), "{readme}");
+    assert!(readme.contains("of about 100 | no result | no result | no result | no result |"), "{readme}");
 }
 
 #[test]
@@ -102,5 +102,5 @@ fn the_readme_keeps_the_lines_of_other_sections() {
     let old = "| TCP clients that still hang 10 s after a failover | kept |";
     let row = json!({ "system": "baton", "trials": [{ "broken": 1 }, { "broken": 3 }] });
     let table = readme::render(old, "switchover", &results(json!({ "rows": [row] })));
-    assert!(table.contains(old) && table.contains("of 100 | 2 (3) |"), "{table}");
+    assert!(table.contains(old) && table.contains("of about 100 | 2 (3) |"), "{table}");
 }
