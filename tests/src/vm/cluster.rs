@@ -74,17 +74,17 @@ pub fn wait_for_file_content(
     done.with_context(|| format!("the file contains {last:?}; the members' logs:\n{}", scene.system.logs()))
 }
 
-/// Returns the new owner's record of the last failover. Waits if it has none, because clients are served before a
-/// record is published.
-pub fn last_failover(scene: &mut Scene, new_owner: usize) -> Result<FailoverRecord> {
+/// Waits for the new owner's record of the failover from `old_owner`. Clients are served before it is published.
+pub fn last_failover(scene: &mut Scene, old_owner: usize, new_owner: usize) -> Result<FailoverRecord> {
     let Scene { system, lab, .. } = scene;
-    let args = ["events", "--failovers", "--json"];
     let guests = system.guests().context("the nodes are not guests")?;
-    let last = wait::until_some(Duration::from_secs(60), "the new owner to record a failover", || {
-        Ok(guests.command(lab, new_owner, &args)?.lines().last().map(str::to_owned))
-    })?;
-    let event: Event = serde_json::from_str(&last).context("invalid event")?;
-    event.failover().cloned().context("the event is not a failover")
+    wait::until_some(Duration::from_secs(240), "the new owner to record the failover", || {
+        let events = guests.command(lab, new_owner, &["events", "--failovers", "--json"])?;
+        let Some(last) = events.lines().last() else { return Ok(None) };
+        let event: Event = serde_json::from_str(last).context("invalid event")?;
+        let record = event.failover().context("the event is not a failover")?;
+        Ok((record.from.as_ref() == Some(&lab.nodes[old_owner].name)).then(|| record.clone()))
+    })
 }
 
 /// Renders a record with indentation, for use within longer output.

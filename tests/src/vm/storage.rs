@@ -151,7 +151,7 @@ fn owner_paused(store: &mut Store) -> Result<()> {
     crate::ensure_safe!(before == after, "the late writes changed the data:\n{before}\n{after}");
     store.cluster.scene.check_safety()?;
     println!("  the owner's machine is paused and resumed: blocklisted, failed over, late writes rejected");
-    println!("{}", indented(&last_failover(&mut store.cluster.scene, new_owner)?));
+    println!("{}", indented(&last_failover(&mut store.cluster.scene, owner, new_owner)?));
     Ok(())
 }
 
@@ -163,7 +163,7 @@ fn owner_loses_power(store: &mut Store) -> Result<()> {
     store.verify(new_owner)?;
     println!(
         "  the owner's power is cut: failed over, with no data lost\n{}",
-        indented(&last_failover(&mut store.cluster.scene, new_owner)?)
+        indented(&last_failover(&mut store.cluster.scene, owner, new_owner)?)
     );
     let Scene { system, lab, .. } = &mut store.cluster.scene;
     system.start(lab)?;

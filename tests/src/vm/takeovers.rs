@@ -9,13 +9,13 @@ use baton_types::ids::Nanos;
 use clap::ValueEnum;
 
 use super::{
-    ceph_cluster::{CephCluster, Stack, TIMEOUT},
+    ceph_cluster::{CephCluster, Stack},
     cluster::last_failover,
     drbd::service::{Service, StorageLayout},
     image::Image,
     kernel::Kernel,
 };
-use crate::{spread::Spread, trial::Fault, wait};
+use crate::{spread::Spread, trial::Fault};
 
 /// The storage that holds the group's data.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -69,12 +69,7 @@ fn on_ceph(kernel: &Kernel, guest: &Path, fault: Fault, times: usize) -> Result<
         ensure!(text.trim() == number.to_string(), "expected {number} lines, found {}", text.trim());
         fault.apply(&mut hosts.scene, owner)?;
         let new_owner = hosts.wait_for_other_owner(owner)?;
-        let name = hosts.scene.lab.nodes[owner].name.clone();
-        // The record is published only after the failover has completed.
-        let record = wait::until_some(TIMEOUT, "the failover record", || {
-            let record = last_failover(&mut hosts.scene, new_owner)?;
-            Ok((record.from.as_ref() == Some(&name)).then_some(record))
-        })?;
+        let record = last_failover(&mut hosts.scene, owner, new_owner)?;
         println!("{}", record.render());
         records.push(record);
         fault.repair(&mut hosts.scene, owner)?;

@@ -273,7 +273,7 @@ impl Service {
         wait_for_outdated(&mut self.scene, false)?;
         let gap = outcome.gap_ns / 1_000_000;
         println!("  {}: all {writes} acknowledged writes are present; gap {gap} ms, under emulation", fault.name());
-        let record = last_failover(&mut self.scene, new_owner)?;
+        let record = last_failover(&mut self.scene, outcome.before, new_owner)?;
         println!("{}", indented(&record));
         Ok(record)
     }
