@@ -30,6 +30,11 @@ pub fn release_dir() -> PathBuf {
     target_dir().join("release")
 }
 
+/// Returns the agent that `BATON_BIN` selects in place of a new build.
+pub fn chosen_agent() -> io::Result<Option<PathBuf>> {
+    env::var_os("BATON_BIN").map(std::path::absolute).transpose()
+}
+
 /// Creates a cargo command, such as `build` or `nextest run`, that uses exactly the versions in
 /// Cargo.lock.
 pub fn cargo(subcommand: &str) -> Command {

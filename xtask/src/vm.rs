@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::{
     artifacts::{Executable, build},
-    run::{exec, target_dir},
+    run::{chosen_agent, exec, target_dir},
     setup,
 };
 
@@ -45,8 +45,8 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     command.arg("--cache").arg(target_dir().join("vm")).arg("--guest").arg(file("baton-guest")?);
     command.args(&arguments.words);
     if needs_agent {
-        let agent = match std::env::var_os("BATON_BIN") {
-            Some(chosen) => std::path::absolute(chosen)?,
+        let agent = match chosen_agent()? {
+            Some(chosen) => chosen,
             None => file("baton")?.clone(),
         };
         command.env("BATON_BIN", agent);

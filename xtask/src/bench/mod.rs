@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{
     package,
-    run::{cargo, exec, release_dir, run},
+    run::{cargo, chosen_agent, exec, release_dir, run},
     setup,
 };
 
@@ -61,8 +61,8 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         build_agent()?;
         return against::run(revision, rounds, &bench_arguments);
     }
-    let agent = match std::env::var_os("BATON_BIN") {
-        Some(chosen) => std::path::absolute(chosen)?,
+    let agent = match chosen_agent()? {
+        Some(chosen) => chosen,
         // The packages' profile changes the use of memory and CPU, but not the times.
         None if matches!(name, "idle" | "overhead" | "all") => package::build_native()?,
         None => build_agent()?,
