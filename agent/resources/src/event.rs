@@ -65,6 +65,7 @@ pub struct Notifier {
     replica_log: Option<Arc<dyn ReplicaLog>>,
     courier: Option<Arc<dyn Courier>>,
     config: Option<Arc<ConfigFn>>,
+    may_be_overloaded: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 type ConfigFn = dyn Fn() -> Arc<baton_config::Config> + Send + Sync;
@@ -84,6 +85,7 @@ impl Notifier {
             replica_log: None,
             courier: None,
             config: None,
+            may_be_overloaded: Arc::new(|| false),
         }
     }
 
@@ -129,6 +131,16 @@ impl Notifier {
 
     pub(crate) fn config(&self) -> Option<Arc<baton_config::Config>> {
         self.config.as_ref().map(|active| active())
+    }
+
+    /// Adds a way to ask whether clients get to this node. No check reports an overload otherwise.
+    #[must_use]
+    pub fn with_overload_test(self, may_be_overloaded: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { may_be_overloaded: Arc::new(may_be_overloaded), ..self }
+    }
+
+    pub(crate) fn may_be_overloaded(&self) -> bool {
+        (self.may_be_overloaded)()
     }
 
     pub(crate) fn replica_log(&self) -> Option<Arc<dyn ReplicaLog>> {

@@ -218,11 +218,6 @@ impl ReportTranslator {
             self.recorder.notice(Notice { action: Some(CHECK.to_owned()), ..notice });
         };
         let (key, owned, mut job) = ((group.clone(), name.to_owned()), owned_epoch(core, group), None);
-        let may_be_overloaded = self.node.latest().is_some_and(|snapshot| snapshot.may_be_overloaded());
-        let state = match state {
-            CheckState::Overloaded(error) if !may_be_overloaded => CheckState::Failing(error),
-            state => state,
-        };
         let condition = match state {
             CheckState::Pending => {
                 Some(catalog::CHECK_PENDING.about(group, format!("{group}/{name} has no result yet")))

@@ -110,8 +110,7 @@ impl Component for Scores {
         };
         match event {
             Event::WeightedCheck(result) if is_configured(&(result.group.clone(), result.name.clone())) => {
-                let is_overload = result.is_overload && context.snapshot.may_be_overloaded();
-                self.record(CheckResult { is_overload, ..result.clone() });
+                self.record(result.clone());
                 self.publish(&result.group, context);
             }
             Event::NetworkChanged => self.own_addresses.mark_changed(),

@@ -94,7 +94,8 @@ async fn run_check(group: GroupId, track: Track, prober: Prober, store: ConfigSt
     // A reload can change the VIPs without restarting the check.
     let clients = || {
         let shared = &store.config().shared;
-        shared.groups.get(&group).map(|group| Clients::of(shared, group, &track.check)).unwrap_or_default()
+        let group = shared.groups.get(&group).filter(|_| node.may_be_overloaded());
+        group.map(|group| Clients::of(shared, group, &track.check)).unwrap_or_default()
     };
     loop {
         let was_passing = series.state() == CheckState::Passing;

@@ -331,12 +331,18 @@ impl NodeHandle {
             let node = storage.clone();
             Box::pin(async move { node.request_storage(group, request).await })
         };
-        let events = self.clone();
+        let (events, node) = (self.clone(), self.clone());
         Notifier::new(move |event| events.enqueue(Envelope::Resource(event)))
             .with_log_queries(request_storage)
             .with_memory(attributes::store(self))
             .with_replica_log(Arc::new(self.clone()))
             .with_courier(Arc::new(self.clone()))
+            .with_overload_test(move || node.may_be_overloaded())
+    }
+
+    /// See [`Snapshot::may_be_overloaded`].
+    pub fn may_be_overloaded(&self) -> bool {
+        self.latest().is_some_and(|snapshot| snapshot.may_be_overloaded())
     }
 }
 

@@ -14,6 +14,7 @@ use baton_cluster::{
     ids::{Epoch, GroupId, Index, Nanos, VoterId},
     placement::Ineligibility,
     protocol::Protocol,
+    reachability::Finding,
     view::View,
 };
 use baton_config::Config;
@@ -180,12 +181,17 @@ impl Snapshot {
         matches!(self.gate(group), GateRole::Owner { .. }) && self.holds_lease() && !self.config().is_trial()
     }
 
-    /// Whether this node is overloaded already, or gets new clients (or would if this were no trial).
-    /// The check of a node that is cut off times out too, and its old connections look alive.
+    /// Whether clients get to this node: as an owner (if this were no trial), or on the connections of an overload
+    /// that has begun here. The check of a node that is cut off times out too, and its old connections look alive.
     pub fn may_be_overloaded(&self) -> bool {
-        let is_owner = self.datapath.gates.values().any(|gate| matches!(gate, GateRole::Owner { .. }));
-        let mut overloads = self.core.report_of(self.me()).into_iter().flat_map(|own| &own.overloads);
-        (is_owner && self.holds_lease()) || overloads.any(|(_, overload)| *overload == Overload::Now)
+        let Some(own) = self.core.report_of(self.me()) else { return false };
+        self.datapath.gates.iter().any(|(group, gate)| {
+            let is_owner = matches!(gate, GateRole::Owner { .. }) && self.holds_lease();
+            let evidence = own.reachability.of(group);
+            // A flood can make another member's probes go unanswered.
+            let is_cut_off = evidence.is_unreachable() && evidence.finding != Finding::Unanswered;
+            (is_owner || own.overload(group) == Some(Overload::Now)) && !is_cut_off
+        })
     }
 
     /// Returns why this node may not get a group.

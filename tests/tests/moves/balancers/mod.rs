@@ -91,8 +91,12 @@ impl Balancers {
     }
 
     fn form(self, options: &str, sections: &str) -> Result<Self> {
+        self.form_on(["192.0.2.11", "192.0.2.12"], options, sections)
+    }
+
+    fn form_on(self, [lb1, lb2]: [&str; 2], options: &str, sections: &str) -> Result<Self> {
         self.create(&format!(
-            "baton cluster init --node lb1=192.0.2.11 --node lb2=192.0.2.12 --vip web={VIP}/24 --tie-breaker network \
+            "baton cluster init --node lb1={lb1} --node lb2={lb2} --vip web={VIP}/24 --tie-breaker network \
              --accept-changes --admin-key {options}"
         ))?;
         let file = "/etc/baton/baton.toml";

@@ -3,9 +3,16 @@
 use std::{io::Write as _, net::TcpStream, thread::sleep, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use baton_lab::booted_site::{VIP, client::request};
+use baton_lab::{
+    booted_site::{NODES, VIP, client::request},
+    topology::CLIENT_NETWORK,
+};
 
 use super::{Balancers, CFG, README_CHECK};
+
+/// Times out while the file exists.
+const SLOW_CHECK: &str = "[[group.resource]]\nname = 'page'\nkind = 'check'\nscope = 'node'\n\
+                          command = ['/bin/sh', '-c', '! test -e /run/slow || sleep 9']\n";
 
 /// Opens more connections to the owner than it can serve, each with an unfinished request.
 fn rush(pair: &Balancers) -> Result<Vec<TcpStream>> {
@@ -46,6 +53,15 @@ fn assert_one_move_and_no_reset(pair: &Balancers, process: &str) -> Result<()> {
     pair.run("lb2", &format!("pkill -STOP -x {process}"))?;
     pair.await_service("lb1")?;
     drop(second);
+    Ok(())
+}
+
+/// Lets [`SLOW_CHECK`] fail on lb1. The memory of a false overload would keep the group in place during a real one.
+fn assert_timeouts_are_no_overload(pair: &Balancers) -> Result<()> {
+    pair.run("lb1", "touch /run/slow")?;
+    pair.await_output("lb1", "baton status --json | grep -o 'failed 3 times'", "failed 3 times")?;
+    let status = pair.run("lb1", "baton status --json || true")?;
+    ensure!(!status.contains("service_overloaded"), "{status}");
     Ok(())
 }
 
@@ -91,19 +107,39 @@ fn a_service_that_answers_with_errors_is_not_overloaded() -> Result<()> {
 
 #[test]
 fn an_overload_does_not_begin_on_a_node_that_gets_no_new_clients() -> Result<()> {
-    let check = "[[group.resource]]\nname = 'page'\nkind = 'check'\nscope = 'node'\n\
-                 command = ['/bin/sh', '-c', '! test -e /run/slow || sleep 9']\n";
-    let pair = small_haproxy("not-full", "--haproxy", check)?;
+    let pair = small_haproxy("not-full", "--haproxy", SLOW_CHECK)?;
     let mut open = pair.connect("lb1")?;
     open.write_all(b"GET / HTTP/1.1\r\n")?;
     pair.run("lb1", "baton move web lb2 --no-wait")?;
     pair.await_service("lb2")?;
-    pair.run("lb1", "touch /run/slow")?;
-    pair.await_output("lb1", "baton status --json | grep -o 'failed 3 times'", "failed 3 times")?;
-    // The memory of an overload would keep the group on lb2 during a real one.
-    let status = pair.run("lb1", "baton status --json || true")?;
-    ensure!(!status.contains("service_overloaded"), "{status}");
+    assert_timeouts_are_no_overload(&pair)?;
     finish(&open, "lb1")
+}
+
+#[test]
+fn an_owner_that_is_cut_off_from_its_clients_is_not_overloaded() -> Result<()> {
+    let pair = Balancers::with_haproxy_installed("cut-off")?;
+    let pair = pair.form_on(["10.0.0.1", "10.0.0.2"], "--haproxy", SLOW_CHECK)?;
+    let _idle = pair.connect("lb1")?;
+    // The owner keeps its lease over the backplane, and its group because the standby is no better off.
+    let faults = pair.scene.lab.network_faults();
+    faults.replace(|faults| NODES.iter().try_for_each(|node| faults.cut_off(node, &[CLIENT_NETWORK])))?;
+    pair.await_status("cannot reach lb1")?;
+    assert_timeouts_are_no_overload(&pair)?;
+    faults.heal()?;
+    pair.await_service("lb2")
+}
+
+#[test]
+fn replies_that_do_not_arrive_are_no_sign_of_overload() -> Result<()> {
+    let pair = small_haproxy("unheard", "--haproxy", SLOW_CHECK)?;
+    let mut open = pair.connect("lb1")?;
+    let faults = pair.scene.lab.network_faults();
+    faults.drop_inbound(&pair.scene.lab.client()?.name, &[CLIENT_NETWORK])?;
+    open.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")?;
+    assert_timeouts_are_no_overload(&pair)?;
+    faults.heal()?;
+    pair.await_service("lb2")
 }
 
 #[test]

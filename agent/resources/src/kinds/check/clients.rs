@@ -43,7 +43,9 @@ fn are_served(vips: &BTreeSet<IpAddr>) -> bool {
     let mut sample = None;
     let listed = TcpSockets::open().and_then(|mut sockets| {
         sockets.for_each_open(|connection| {
-            if !vips.contains(&connection.local) || connection.local == connection.remote {
+            let is_client = vips.contains(&connection.local) && connection.local != connection.remote;
+            // Data that has to be repeated serves nobody, however recently it was sent.
+            if !is_client || connection.replies.timeouts > 0 {
                 return;
             }
             has_sent |= connection.silent_for < RECENT;

@@ -95,7 +95,7 @@ impl CheckMonitor {
 
     /// Returns `None` unless the check decides on this node's eligibility. Others do not consider overload.
     fn clients(&self) -> Option<Clients> {
-        let config = self.notifier.config()?;
+        let config = self.notifier.config().filter(|_| self.notifier.may_be_overloaded())?;
         let group = config.shared.groups.get(&self.prober.common.group)?;
         let resource = group.resources.iter().find(|resource| resource.name == self.prober.common.name)?;
         let check = node_check(resource).filter(|_| group.decides_eligibility(resource))?;
