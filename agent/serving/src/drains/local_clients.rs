@@ -1,7 +1,7 @@
 //! Handles the connections from the processes, containers and guests of this node to a VIP.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     net::IpAddr,
     time::{Duration, Instant},
 };
@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::{COUNT_SHARE, move_settings::MoveSettings, routed_clients::Ends};
 use baton_cluster::{command::GateRole, ids::GroupId};
-use baton_config::Config;
+use baton_config::{Config, Group};
 use baton_netlink::{NetlinkError, conntrack, sock_diag::TcpSockets};
 
 /// The shortest interval between two listings of the sockets.
@@ -31,17 +31,23 @@ pub(super) struct LocalClients {
 }
 
 impl LocalClients {
-    pub(super) fn new(config: &Config, present: BTreeSet<GroupId>) -> Self {
+    /// `adopted` has the open gates of the previous agent, whose moves continue.
+    pub(super) fn new(config: &Config, adopted: BTreeMap<GroupId, GateRole>) -> Self {
         let all_vips = config.shared.vip_addresses().collect();
         let connected = (BTreeSet::new(), Instant::now());
-        Self {
+        let mut clients = Self {
             settings: MoveSettings::new(config),
             all_vips,
             connected,
             taken_over: BTreeSet::new(),
-            present,
+            present: adopted.keys().cloned().collect(),
             tracked: (Vec::new(), Instant::now()),
+        };
+        for (group, role) in adopted.into_iter().filter(|(_, role)| *role != GateRole::Owner { steer: None }) {
+            let vips = config.shared.groups.get(&group).into_iter().flat_map(Group::addresses).collect();
+            clients.role_changed(group, vips, role);
         }
+        clients
     }
 
     /// Whether [`Self::check`] has anything to do.

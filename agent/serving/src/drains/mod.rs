@@ -102,7 +102,7 @@ impl Drains {
     /// Starts the thread. The caller must be in the agent's network namespace.
     pub fn start(
         config: &Config,
-        adopted: BTreeSet<GroupId>,
+        adopted: BTreeMap<GroupId, GateRole>,
         kernel: Arc<Kernel>,
         node: NodeHandle,
     ) -> io::Result<Self> {

@@ -156,8 +156,9 @@ async fn start_and_run(mut parts: Parts, inbox: Inbox) -> anyhow::Result<Exit> {
         .arm_for(adopted.keys())
         .map_err(|error| anyhow!("cannot arm {}: {error}", config.this.watchdog.display()))?;
     let handovers = Arc::new(HandoverInbox::default());
-    let drains = Drains::start(config, adopted.keys().cloned().collect(), Arc::clone(kernel), handle.clone())
-        .context("cannot start the drains thread")?;
+    let roles = adopted.iter().map(|(group, (_, role))| (group.clone(), *role)).collect();
+    let drains =
+        Drains::start(config, roles, Arc::clone(kernel), handle.clone()).context("cannot start the drains thread")?;
     handle.set_drains(&drains);
     let (recovery, outbox) = recovery::start(&parts).context("cannot start the recovery thread")?;
     let adopted_groups = adopted.keys().cloned().collect();
