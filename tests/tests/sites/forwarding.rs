@@ -1,13 +1,16 @@
 //! The paths between the nodes, and the packets that a node only routes.
 
+use std::{fs, thread::sleep, time::Duration};
+
 use anyhow::{Context as _, Result, ensure};
 use baton_lab::{
     baton::{Baton, GROUP},
     sites::{Client, Product, Trait::*, exercise::Exercise, nft, service::Connection},
-    topology::{VIP4, bridge_port},
+    topology::{VIP4, VIP6, bridge_port},
 };
+use serde_json::Value;
 
-use super::{append, ensure_refused, on_site};
+use super::{append, configuration, ensure_refused, on_site};
 
 /// Replaces the additional rules of the switch.
 fn filter(exercise: &Exercise, rules: &str) -> Result<()> {
@@ -66,6 +69,67 @@ fn a_vip_that_only_one_node_has_installed_is_not_taken_for_a_filter() -> Result<
             let links = String::from_utf8(node.ns.command("ip").args(["-brief", "link"]).output()?.stdout)?;
             ensure!(!links.lines().any(|link| link.starts_with("baton")), "{} has a tunnel:\n{links}", node.name);
         }
+        wait_for_forwarding(exercise, "direct")
+    })
+}
+
+#[test]
+fn a_drain_survives_a_restart_of_either_agent_in_place() -> Result<()> {
+    on_site(&[OneInterface], Product::NetworkPair, |exercise, owner| {
+        let new = exercise.scene.lab.nodes[1 - owner].name.clone();
+        wait_for_forwarding(exercise, "direct")?;
+        let mut open = exercise.connect(owner, |_| true)?;
+        exercise.command(owner, &["move", GROUP, &new, "--no-drain"])?;
+        for node in [owner, 1 - owner] {
+            exercise.eventually(|it| it.command(node, &["restart"]))?;
+            open.iter_mut().try_for_each(Connection::exchange)?;
+        }
+        Ok(())
+    })
+}
+
+/// Restarts one agent in place, and waits until it has decided how to forward to the other.
+fn reload_alone(exercise: &mut Exercise, node: usize) -> Result<Value> {
+    exercise.command(node, &["restart"])?;
+    exercise.eventually(|it| {
+        let status = Baton::status(&it.scene.lab, &it.scene.lab.nodes[node])?.context("no status")?;
+        let peer = &status["voters"][1 - node];
+        ensure!(peer["same_configuration"] == false && peer["life"] == "alive" && peer["forwarding"] != "testing");
+        Ok(peer["forwarding"].clone())
+    })
+}
+
+#[test]
+fn a_drain_survives_the_reload_of_one_node_with_new_vips() -> Result<()> {
+    on_site(&[OneInterface], Product::NetworkPair, |exercise, owner| {
+        let new = exercise.scene.lab.nodes[1 - owner].name.clone();
+        wait_for_forwarding(exercise, "direct")?;
+        let mut open = exercise.connect(owner, |_| true)?;
+        exercise.command(owner, &["move", GROUP, &new, "--no-drain"])?;
+        let vips = "[[group.vip]]\naddress = \"192.0.2.177/24\"\n[[group.vip]]\naddress = \"2001:db8::177/64\"";
+        let before = append(exercise, 1 - owner, &format!("[[group]]\nname = \"a\"\n{vips}"))?;
+        let forwarding = reload_alone(exercise, 1 - owner)?;
+        open.iter_mut().try_for_each(Connection::exchange)?;
+        ensure!(forwarding == "direct", "{new} forwards by {forwarding}");
+        fs::write(configuration(exercise, 1 - owner), before)?;
+        exercise.command(1 - owner, &["restart"]).map(drop)
+    })
+}
+
+#[test]
+fn a_vip_that_only_one_node_has_renumbered_is_not_blamed_on_the_firewall() -> Result<()> {
+    on_site(&[OneInterface], Product::NetworkPair, |exercise, owner| {
+        let file = configuration(exercise, 1 - owner);
+        let before = fs::read_to_string(&file)?;
+        fs::write(&file, before.replace(&VIP4.to_string(), "192.0.2.177").replace(&VIP6.to_string(), "2001:db8::177"))?;
+        ensure!(reload_alone(exercise, 1 - owner)? == "none");
+        // This is longer than the warning's delay.
+        sleep(Duration::from_secs(3));
+        let problems = exercise.problems(1 - owner)?;
+        let has = |code: &str| problems.iter().any(|it| it["code"] == code);
+        ensure!(has("configuration_mismatch") && !has("no_forwarding"), "{problems:?}");
+        fs::write(&file, before)?;
+        exercise.command(1 - owner, &["restart"])?;
         wait_for_forwarding(exercise, "direct")
     })
 }

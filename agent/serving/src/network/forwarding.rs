@@ -33,6 +33,8 @@ use baton_ebpf::{
 use baton_host::{clock, descriptors, wakeup::Wakeup, workers};
 use baton_kernel::{PeerPath, Tables};
 
+pub const OTHER_VIPS_MAX: usize = 14;
+
 /// A way to a peer, and the size of the largest packet that it has to carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
@@ -55,6 +57,8 @@ pub struct Plan {
     pub client_mtu: u32,
     /// An IPv4 and an IPv6 VIP that both nodes may serve.
     pub vips: [Option<IpAddr>; 2],
+    /// A sample of the other such VIPs. They are probed too while the peer may lack those in `vips`.
+    pub other_vips: [Option<IpAddr>; OTHER_VIPS_MAX],
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -183,7 +187,8 @@ impl Worker {
             let through_tunnel = |index| Candidate { path: tunnel_path(index, self.me, peer), bytes: plan.client_mtu };
             let candidate = if path == TUNNEL { self.tunnel.open().map(through_tunnel) } else { direct };
             if let Some(candidate) = candidate {
-                plan.vips.iter().flatten().for_each(|vip| self.sender.send(peer, path, candidate, *vip));
+                let others = if peer_vips == PeerVips::MayDiffer { &plan.other_vips[..] } else { &[] };
+                plan.vips.iter().chain(others).flatten().for_each(|vip| self.sender.send(peer, path, candidate, *vip));
             }
         }
         *proof

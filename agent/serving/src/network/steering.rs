@@ -14,7 +14,7 @@ use tracing::info;
 
 use super::{
     forwarding::{
-        Candidate, Findings, Forwarder, Plan,
+        Candidate, Findings, Forwarder, OTHER_VIPS_MAX, Plan,
         proof::{Verdict, choose},
         tunnel_path,
     },
@@ -106,6 +106,7 @@ struct Peer {
     links: Vec<PeerLink>,
     /// See [`Plan::vips`].
     vips: [Option<IpAddr>; 2],
+    other_vips: [Option<IpAddr>; OTHER_VIPS_MAX],
 }
 
 /// The paths to the peers.
@@ -134,8 +135,10 @@ impl Steering {
             let links = ends.zip(backplane).map(|(ends, name)| self.describe_link(network, name, ends)).collect();
             let groups = config.shared.groups.values();
             let shared = groups.filter(|group| group.nodes.contains(&me.id) && group.nodes.contains(&peer.id));
-            let first_vip = |is_ipv6| shared.clone().flat_map(|it| it.addresses()).find(|vip| vip.is_ipv6() == is_ipv6);
-            Peer { id: peer.id, links, vips: [first_vip(false), first_vip(true)] }
+            let mut others: Vec<IpAddr> = shared.flat_map(|group| group.addresses()).collect();
+            let vips = [false, true].map(|is_ipv6| others.extract_if(.., |vip| vip.is_ipv6() == is_ipv6).next());
+            let step = others.len().div_ceil(OTHER_VIPS_MAX).max(1);
+            Peer { id: peer.id, links, vips, other_vips: std::array::from_fn(|at| others.get(at * step).copied()) }
         };
         self.peers = config.peers().filter(|peer| peer.role == Role::Node).map(describe).collect();
     }
@@ -207,7 +210,8 @@ impl Steering {
 
     fn plan(&self, peer: &Peer, links: &[usize], tables: &Tables) -> Plan {
         let tunnel_link = links.first().copied();
-        let mut plan = Plan { tunnel_link, client_mtu: self.client_mtu, vips: peer.vips, ..Plan::default() };
+        let Peer { vips, other_vips, .. } = *peer;
+        let mut plan = Plan { tunnel_link, client_mtu: self.client_mtu, vips, other_vips, ..Plan::default() };
         for &number in links {
             plan.ends[number] = Some(peer.links[number].ends);
             if let Some(mut candidate) = peer.links[number].direct

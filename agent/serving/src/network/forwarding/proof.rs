@@ -97,8 +97,13 @@ impl PathProof {
 
     pub fn observe(&mut self, now: Instant, reading: Reading) {
         let Stage::Waiting { until, before } = self.stage else { return };
-        let has_returned =
-            reading.echoes.iter().zip(before.echoes).all(|(count, old)| count.is_none() || *count != old);
+        let mut families = reading.echoes.iter().zip(before.echoes).filter(|(count, _)| count.is_some());
+        // The peer may lack a whole address family. Only a probe of each one disproves a filter, however.
+        let has_returned = if reading.peer_vips == PeerVips::MayDiffer && self.verdict != Verdict::Fails {
+            families.any(|(count, old)| *count != old)
+        } else {
+            families.all(|(count, old)| *count != old)
+        };
         if has_returned {
             self.verdict = Verdict::Works;
             self.lost = 0;
@@ -159,6 +164,7 @@ mod tests {
         Open,
         LosesEverySecondProbe,
         FiltersIpv6,
+        FiltersAll,
         PeerIsPaused,
         PeerLacksVip,
     }
@@ -188,7 +194,7 @@ mod tests {
                         Network::Open => 2,
                         Network::LosesEverySecondProbe => 2 * (self.probes % 2) as usize,
                         Network::FiltersIpv6 => 1,
-                        Network::PeerIsPaused | Network::PeerLacksVip => 0,
+                        Network::FiltersAll | Network::PeerIsPaused | Network::PeerLacksVip => 0,
                     };
                     self.reading.echoes.iter_mut().flatten().take(families).for_each(|count| *count += 1);
                 }
@@ -231,7 +237,17 @@ mod tests {
     fn a_new_agent_finds_a_filter_although_its_peer_has_another_configuration() {
         let mut simulation = Simulation::new();
         simulation.reading.peer_vips = PeerVips::MayDiffer;
-        assert_eq!(simulation.run(Network::FiltersIpv6, 1), [Untested, Fails]);
+        assert_eq!(simulation.run(Network::FiltersAll, 1), [Untested, Fails]);
+        assert_eq!(simulation.run(Network::FiltersIpv6, 60), [Fails]);
+    }
+
+    #[test]
+    fn one_address_family_proves_a_path_until_the_peer_has_the_same_configuration() {
+        let mut simulation = Simulation::new();
+        simulation.reading.peer_vips = PeerVips::MayDiffer;
+        assert_eq!(simulation.run(Network::FiltersIpv6, 60), [Untested, Works]);
+        simulation.reading.peer_vips = PeerVips::Same;
+        assert_eq!(simulation.run(Network::FiltersIpv6, 4), [Works, Fails]);
     }
 
     #[test]
