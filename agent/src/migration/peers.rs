@@ -40,14 +40,19 @@ impl Migration {
         Box::new(self.own_report())
     }
 
-    /// Sends nothing once both members have finished the cutover.
+    /// Sends nothing once both members have finished the cutover, and know that of each other.
     pub(super) async fn stay_in_contact(self: Arc<Self>, peer: VoterId) {
         let mut changes = self.record.subscribe();
+        // A member that has long finished does not ask, and would take a new machine for unfinished forever.
+        let mut told = None;
         loop {
             let progress = changes.borrow_and_update().progress.clone();
-            if self.config().is_trial() || !progress.is_finished() || !self.has_finished(peer, &progress) {
+            let is_over = !self.config().is_trial() && progress.is_finished() && self.has_finished(peer, &progress);
+            if !is_over || told.as_ref() != Some(&progress) {
                 // The member counts as lost if this keeps failing.
-                timeout(TIMEOUT, self.ask(peer, false)).await.ok();
+                if let Ok(Ok(())) = timeout(TIMEOUT, self.ask(peer, false)).await {
+                    told = Some(progress.clone());
+                }
                 let interval = if progress.is_finished() { TRIAL_INTERVAL } else { CUTOVER_INTERVAL };
                 timeout(interval, changes.changed()).await.ok();
             } else if changes.changed().await.is_err() {
