@@ -15,6 +15,12 @@ pub(super) fn installed(config: &str) -> Haproxy {
     Haproxy { config: config.to_owned(), has_unit: has_systemd && has_unit }
 }
 
+/// Returns whether a group has a section for the HAProxy with this file.
+pub(super) fn is_configured(config: &Config, file: &str) -> bool {
+    let sections = config.shared.groups.values().flat_map(|group| &group.haproxies);
+    sections.flat_map(|section| section.config.values()).any(|path| path == Path::new(file))
+}
+
 /// Fails unless the agent could adopt or start HAProxy on this machine.
 pub(super) fn check(config: &Config) -> Result<(), CliError> {
     let problems = baton_resources::haproxy::problems(config);

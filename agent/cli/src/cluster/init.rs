@@ -273,6 +273,13 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
     // Validate first, so that no key is generated for an invalid file.
     let key = ClusterKey::random()?;
     let candidate = config::check_text(file, &text, None, &key, baton_resources::parsers())?.config;
+    if args.haproxy.as_deref().is_some_and(|wanted| !haproxy::is_configured(&candidate, wanted)) {
+        return Err(CliError::Usage(format!(
+            "{} already exists and was not changed, so `--haproxy` has no effect. Add a [[group.haproxy]] section \
+             instead, with `baton config edit` if the agents run; see docs/how-to/haproxy.md",
+            file.display()
+        )));
+    }
     let is_contradicted = match args.trial {
         Some(old_daemon) => !trial::resumes(old_daemon, &args.draft(), &candidate),
         None => args.describes_cluster() && !matches_existing_config(args, &candidate, &text),

@@ -68,7 +68,11 @@ pub(super) fn resumes(old_daemon: OldDaemon, draft: &Draft, existing: &Config) -
         let Some(member) = existing.shared.voter_named(&machine.name) else { return false };
         machine.backplane.iter().all(|address| member.links.iter().any(|link| link.address == *address))
     });
-    existing.shared.migrate_from == Some(old_daemon) && has_same_members
+    let count = draft.nodes.len() + draft.arbiters.len();
+    // Without members, the options describe no cluster.
+    let is_same_cluster =
+        count == 0 || (count == existing.shared.voters.len() && draft.cluster == *existing.shared.name);
+    existing.shared.migrate_from == Some(old_daemon) && has_same_members && is_same_cluster
 }
 
 /// Returns an imported configuration if it is valid. Otherwise saves it for the operator to complete.

@@ -19,8 +19,8 @@ pub(super) fn add_or_offer(groups: &mut [Group], haproxy: Option<&Haproxy>) -> O
     }
     Some(format!(
         "the checks of {} test HAProxy. With a [[group.haproxy]] section, Baton notices a crash immediately, detects \
-         a hang, and validates new files. Repeat the command with `--haproxy`, or add the section later \
-         (docs/how-to/haproxy.md)",
+         a hang, and validates new files. `--haproxy` writes the section into a new file; to add it to an existing \
+         one, see docs/how-to/haproxy.md",
         names.join(", ")
     ))
 }
