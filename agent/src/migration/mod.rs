@@ -110,6 +110,11 @@ impl Migration {
         !self.record.borrow().progress.is_finished()
     }
 
+    /// Whether this trial may be about to end, as that of a new machine does if the others have cut over.
+    pub fn may_leave_trial(&self) -> bool {
+        self.config().is_trial() && (self.is_in_progress() || self.may_have_missed_cutover(&self.progress()))
+    }
+
     /// Whether the old daemon is about to get the groups back, or would if one failed.
     pub fn may_return_groups(&self) -> bool {
         let progress = self.progress();

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
-use baton_host::lock;
+use baton_host::{lock, workers};
 use tokio::time::timeout;
 use tracing::{debug, info};
 
@@ -47,6 +47,7 @@ use baton_serving::{
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// See [`ResourceReload::IfStartedSoon`].
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+const CUTOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an interrupted reload is repeated. One move can interrupt it three times: when the drain
 /// begins, when the group stops, and when it returns.
 const INTERRUPTIONS_MAX: usize = 10;
@@ -163,6 +164,10 @@ impl<'a> Attempt<'a> {
             }
             Step::RestartAgent => rollouts.restart_with(Arc::clone(&self.target)).await?,
             Step::ReloadResources => {
+                // The delay could make the members revert a change that they are still verifying.
+                if !record.writes.is_empty() && record.installation.unconfirmed.is_none() {
+                    rollouts.await_end_of_trial().await;
+                }
                 let reloads = std::mem::take(&mut self.reloads);
                 rollouts.reload_resources(self.service, &self.target, reloads).await?;
             }
@@ -265,6 +270,18 @@ impl Rollouts {
             .collect();
         reloads.dedup_by_key(|reload| (reload.group.clone(), reload.resource.clone()));
         Ok(reloads)
+    }
+
+    /// A new machine starts as a trial, which has no resources to reload. If it has missed the cutover, the agent
+    /// that follows the trial repeats the installation's last steps.
+    async fn await_end_of_trial(&self) {
+        let settled = async {
+            while self.migration.as_ref().is_some_and(|migration| migration.may_leave_trial()) {
+                workers::tick().await;
+            }
+        };
+        // After a later cutover, the status reports the files that a service has not loaded.
+        timeout(CUTOVER_TIMEOUT, settled).await.ok();
     }
 
     async fn reload_resources(&self, service: &AdminService, config: &Config, reloads: Vec<Reload>) -> Result<()> {

@@ -5,7 +5,7 @@ use baton_lab::manual_page::Page;
 
 use crate::{
     client::Client,
-    site::{NOTIFY, Site, VIP, instance},
+    site::{MEMBERS, NOTIFY, Site, VIP, instance},
 };
 
 const PAGE: &str = include_str!("../../../docs/how-to/migrate-from-keepalived.md");
@@ -154,14 +154,43 @@ fn the_keepalived_for_ipvs_and_the_one_for_vrrp_replace_each_other() -> Result<(
     client.finish()
 }
 
+fn replace_lb2(site: &Site) -> Result<()> {
+    site.run("lb2", "systemctl stop baton; rm -r /var/lib/baton /etc/baton /run/baton")?;
+    site.await_status("1/2 members online")?;
+    site.create("baton member replace lb2")?;
+    site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates").map(drop)
+}
+
+#[test]
+fn a_replaced_node_loads_the_managed_files_after_the_cutover_that_it_has_missed() -> Result<()> {
+    const CFG: &str = "/etc/haproxy/haproxy.cfg";
+    let site = Site::pair("replaced-files")?;
+    let text = "global\n stats socket /run/haproxy/admin.sock level admin\n\
+                frontend web\n mode http\n timeout client 5s\n bind :81\n \
+                http-request return content-type text/plain string stock";
+    let start = format!("echo '{text}' >{CFG}; mkdir -p /run/haproxy; systemctl restart haproxy");
+    site.run_on_nodes(&start)?;
+    site.start_keepalived(&instance("web", 51, "192.0.2.10/24", ""))?;
+    site.start_trial()?;
+    let init = format!("baton cluster init --trial keepalived {MEMBERS} --tie-breaker network --timeout 1s");
+    site.expect("lb1", &format!("{init} --haproxy"), 2, "`--haproxy` has no effect")?;
+    site.expect("lb1", &format!("{init} --name other"), 2, "already exists")?;
+    site.append(&format!("[[group.haproxy]]\nconfig = '{CFG}'\nmanaged = 'systemd'\n"))?;
+    site.await_status("Cutover: ready")?;
+    site.run("lb1", "baton cutover --yes")?;
+    site.run("lb1", &format!("sed -i s/stock/managed/ {CFG}; baton config apply --yes --settle 1s --file {CFG}"))?;
+    site.run("lb2", &format!("systemctl stop baton; {start}"))?;
+    replace_lb2(&site)?;
+    site.await_output("lb1", "curl --silent --noproxy '*' http://192.0.2.12:81/", "managed").map(drop)
+}
+
 #[test]
 fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
     let site = Site::in_trial("replaced", "")?;
     site.run("lb1", "baton cutover --yes")?;
-    site.run("lb2", "systemctl stop baton; rm -r /var/lib/baton /etc/baton /run/baton")?;
-    site.await_status("1/2 members online")?;
-    site.create("baton member replace lb2")?;
-    site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates")?;
+    replace_lb2(&site)?;
+    // The status omits some warnings while a member is cutting over.
+    site.await_output("lb1", "baton status --json | tr -d ' \\n'", r#""unfinished":[]"#)?;
     site.run("lb1", "systemctl stop baton")?;
     site.await_service("lb2")
 }
