@@ -253,6 +253,9 @@ pub struct DeliveredAlert {
     pub is_resolved: bool,
     /// How long ago the alert began, or was resolved.
     pub ago_ns: u64,
+    /// The title with which the alert began. Earlier versions do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub summary: Option<String>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

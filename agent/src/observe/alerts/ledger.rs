@@ -13,6 +13,7 @@ use baton_rollout::protocol::DeliveredAlert;
 
 /// The number of resolved alerts that are remembered for members that were down.
 const RESOLVED_MAX: usize = 100;
+const SUMMARY: &str = "summary";
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Ledger {
@@ -50,14 +51,13 @@ impl Ledger {
         Some(Self { firing: serde_json::from_slice(&bytes).ok()?, resolved: Vec::new() })
     }
 
+    fn find(&self, fired: &Fired) -> Option<&Fired> {
+        self.firing.iter().find(|told| told.alert.labels == fired.alert.labels && told.occurrence == fired.occurrence)
+    }
+
     pub fn news(&self, active: &Firing) -> News {
-        let is_told = |fired: &Fired| {
-            self.firing
-                .iter()
-                .any(|told| told.alert.labels == fired.alert.labels && told.occurrence == fired.occurrence)
-        };
         News {
-            new: active.values().filter(|fired| !is_told(fired)).cloned().collect(),
+            new: active.values().filter(|fired| self.find(fired).is_none()).cloned().collect(),
             resolved: self.firing.iter().filter(|told| !active.contains_key(&told.alert.labels)).cloned().collect(),
         }
     }
@@ -67,7 +67,8 @@ impl Ledger {
             self.resolved.push(Resolved { labels: fired.alert.labels, occurrence: fired.occurrence, at_ns: now_ns });
         }
         self.resolved.drain(..self.resolved.len().saturating_sub(RESOLVED_MAX));
-        self.firing = active.values().cloned().collect();
+        // The text of an alert can change, but a person recognizes its end by the title that was sent.
+        self.firing = active.values().map(|fired| self.find(fired).unwrap_or(fired).clone()).collect();
     }
 
     /// Removes from the news what another member has delivered about the same incident.
@@ -80,14 +81,19 @@ impl Ledger {
         }
         if told.is_resolved {
             news.resolved.retain(|fired| !is_same(fired) || told_at < fired.since_ns);
+        } else if let Some(summary) = &told.summary
+            && let Some(fired) = news.resolved.iter_mut().find(|fired| is_same(fired) && told_at < fired.since_ns)
+        {
+            fired.alert.annotations.insert(SUMMARY.to_owned(), summary.clone());
         }
     }
 
     /// Describes the ledger to another member, without times on this member's clock.
     pub fn summary(self, now_ns: u64) -> Vec<DeliveredAlert> {
         let mut all = Vec::new();
-        for Fired { alert, occurrence, since_ns } in self.firing {
+        for Fired { mut alert, occurrence, since_ns } in self.firing {
             all.push(DeliveredAlert {
+                summary: alert.annotations.remove(SUMMARY),
                 labels: alert.labels,
                 occurrence,
                 is_resolved: false,
@@ -95,7 +101,8 @@ impl Ledger {
             });
         }
         for Resolved { labels, occurrence, at_ns } in self.resolved {
-            all.push(DeliveredAlert { labels, occurrence, is_resolved: true, ago_ns: now_ns.saturating_sub(at_ns) });
+            let ago_ns = now_ns.saturating_sub(at_ns);
+            all.push(DeliveredAlert { labels, occurrence, is_resolved: true, ago_ns, summary: None });
         }
         all
     }

@@ -56,7 +56,9 @@ impl Message<'_> {
     pub fn text(&self) -> String {
         let mut paragraphs = Vec::new();
         for fired in self.new {
-            paragraphs.push(format!("{}\n{}", annotation(fired, "summary"), annotation(fired, "description")));
+            let (summary, description) = (annotation(fired, "summary"), annotation(fired, "description"));
+            let is_repeated = description.starts_with(summary);
+            paragraphs.push(if is_repeated { description.to_owned() } else { format!("{summary}\n{description}") });
         }
         paragraphs.extend(self.resolved.iter().map(|fired| format!("Resolved: {}", annotation(fired, "summary"))));
         paragraphs.push(format!("Sent by {}. Run `baton status` for the current state.", self.node));

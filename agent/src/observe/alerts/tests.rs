@@ -261,6 +261,33 @@ fn a_member_omits_only_what_another_has_said_about_the_same_incident() {
     assert_eq!(remaining(&own, &other, &failover("web@4"), 60), (1, 0), "another failover between the same nodes");
 }
 
+fn titled(summary: &str, since_ns: u64) -> Fired {
+    let mut fired = outage(since_ns);
+    fired.alert.annotations.insert("summary".to_owned(), summary.to_owned());
+    fired
+}
+
+#[test]
+fn an_alert_ends_under_the_title_with_which_it_began() {
+    let active = |fired: Fired| Firing::from([(fired.alert.labels.clone(), fired)]);
+    let (mut first, mut later) = (Ledger::default(), Ledger::default());
+    first.record(&active(titled("would stop web", 10)), 10);
+    first.record(&active(titled("would degrade web", 10)), 20);
+    later.record(&active(titled("would degrade web", 20)), 20);
+    for (own, other) in [(&first, &later), (&later, &first)] {
+        let mut news = own.news(&Firing::new());
+        other.clone().summary(30).iter().for_each(|told| own.remove_told(&mut news, told, 30));
+        assert_eq!(message(&[], &news.resolved).subject(), "[lb] Resolved: would stop web");
+    }
+}
+
+#[test]
+fn a_description_that_begins_with_the_title_replaces_it() {
+    let mut fired = [titled("the disk is full", 0)];
+    fired[0].alert.annotations.insert("description".to_owned(), "the disk is full. Free some space.".to_owned());
+    assert!(message(&fired, &[]).text().starts_with("the disk is full. Free some space.\n"));
+}
+
 #[test]
 fn the_output_of_a_check_stays_text_in_a_subject_and_in_a_chat() {
     let mut fired = [outage(0)];
