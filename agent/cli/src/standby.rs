@@ -101,6 +101,11 @@ pub(super) fn run(args: &Args, mut client: Client) -> Result<Exit, CliError> {
     if drains(&status) {
         writeln!(out, "draining open connections on {node}; do not shut it down until they have closed")?;
         if !no_drain {
+            writeln!(
+                out,
+                "busy clients can stay until `drain_timeout`, which is 5 minutes by default (Ctrl-C stops waiting; \
+                 the drain continues)"
+            )?;
             client.wait(DRAIN_TIMEOUT, &format!("connections are still open on {node}"), |s| !drains(s))?;
         }
     }

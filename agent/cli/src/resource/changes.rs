@@ -13,12 +13,14 @@ use crate::{
     exit::{CliError, Exit},
     table::table_with_header,
 };
+use baton_api::health::join_names;
 use baton_haproxy::changes::{Key, Part, Report, Setting, Value, describe};
 use baton_host::sanitize::{abridge, mask_controls};
 use baton_rollout::protocol::{MemberReply, MemberRequest, decode};
 use baton_types::ids::VoterId;
 
 const CELL_BYTES_MAX: usize = 200;
+const LISTED_MAX: usize = 10;
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Comparison {
@@ -44,9 +46,13 @@ impl Comparison {
         let config = session.running()?;
         let found = config.shared.groups.values().find(|it| *it.id.0 == *group && !it.haproxies.is_empty());
         let Some(found) = found.filter(|_| resource.starts_with("haproxy")) else {
-            return Err(CliError::Usage(format!(
-                "{group}/{resource} is not a [[group.haproxy]] section; see `baton group list`"
-            )));
+            let others = config.shared.groups.values().filter(|it| !it.haproxies.is_empty());
+            let others: Vec<&str> = others.map(|it| &*it.id.0).collect();
+            let next = match &others[..] {
+                [] => "no group has one".to_owned(),
+                names => format!("these groups have one: {}", join_names(names, LISTED_MAX)),
+            };
+            return Err(CliError::Usage(format!("{group}/{resource} is not a [[group.haproxy]] section; {next}")));
         };
         let request = MemberRequest::ListChanges { resource: format!("{group}/{resource}") };
         let first = Self::ask(&session, &found.nodes, &request);
@@ -114,7 +120,8 @@ impl Comparison {
             let parts: Vec<String> = self.differing.iter().map(Part::to_string).collect();
             writeln!(
                 out,
-                "with their files and runtime changes, the nodes differ in: {}",
+                "with their files and runtime changes, the nodes differ in: {}\n\
+                 To undo that, give them the same files, and run `baton resource reload`.",
                 mask_controls(&parts.join(", "))
             )?;
         }
