@@ -102,6 +102,13 @@ impl Migration {
         self.known().peers.get(&peer).is_some_and(|heard| heard.report.progress.has_done(&own.attempt, steps))
     }
 
+    /// Whether this member or another is known to be in a cutover, such as a new machine that has missed it.
+    pub fn is_in_progress_anywhere(&self) -> bool {
+        let own = self.progress();
+        let heard = Vec::from_iter(self.known().peers.keys().copied());
+        !own.is_finished() || heard.into_iter().any(|peer| !self.has_finished(peer, &own))
+    }
+
     pub(super) fn may_have_missed_cutover(&self, own: &Progress) -> bool {
         let known = self.known();
         let serves = |other: &Progress| {

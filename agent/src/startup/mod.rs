@@ -217,7 +217,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
         }),
         is_in_cutover: Arc::new({
             let migration = migration.clone();
-            move || migration.as_ref().is_some_and(|it| it.is_in_progress())
+            move || migration.as_ref().is_some_and(|it| it.is_in_progress_anywhere())
         }),
         event_inbox,
         rollout_inbox,

@@ -115,7 +115,7 @@ pub struct Parts {
     pub formation: Formation,
     /// Whether a cutover may give the groups back to the old daemon.
     pub may_return_groups: CutoverCheck,
-    /// Whether a cutover or its rollback is in progress.
+    /// Whether a cutover or its rollback is in progress on any member.
     pub is_in_cutover: CutoverCheck,
     pub event_inbox: mpsc::Sender<(VoterId, EventMessage)>,
     pub rollout_inbox: mpsc::Sender<(VoterId, RolloutMessage)>,

@@ -67,6 +67,7 @@ pub struct PathProof {
     lost: u32,
     lost_max: u32,
     retries: Backoff<Duration>,
+    peer_vips: PeerVips,
 }
 
 impl PathProof {
@@ -88,6 +89,7 @@ impl PathProof {
             lost: 0,
             lost_max,
             retries: Backoff { first: RETRY_INTERVAL, longest },
+            peer_vips: PeerVips::Same,
         }
     }
 
@@ -96,6 +98,12 @@ impl PathProof {
     }
 
     pub fn observe(&mut self, now: Instant, reading: Reading) {
+        let has_peer_changed = std::mem::replace(&mut self.peer_vips, reading.peer_vips) != reading.peer_vips;
+        if has_peer_changed && self.verdict == Verdict::Fails {
+            // The probes may have been lost only because the peer lacked the VIP.
+            self.lost = self.lost_max;
+            self.stage = Stage::Idle { due: now };
+        }
         let Stage::Waiting { until, before } = self.stage else { return };
         let mut families = reading.echoes.iter().zip(before.echoes).filter(|(count, _)| count.is_some());
         // The peer may lack a whole address family. Only a probe of each one disproves a filter, however.
@@ -239,6 +247,15 @@ mod tests {
         simulation.reading.peer_vips = PeerVips::MayDiffer;
         assert_eq!(simulation.run(Network::FiltersAll, 1), [Untested, Fails]);
         assert_eq!(simulation.run(Network::FiltersIpv6, 60), [Fails]);
+    }
+
+    #[test]
+    fn a_failed_path_is_tested_again_as_soon_as_the_peer_has_the_same_configuration() {
+        let mut simulation = Simulation::new();
+        simulation.reading.peer_vips = PeerVips::MayDiffer;
+        assert_eq!(simulation.run(Network::PeerLacksVip, 60), [Untested, Fails]);
+        simulation.reading.peer_vips = PeerVips::Same;
+        assert_eq!(simulation.run(Network::Open, 1), [Fails, Works]);
     }
 
     #[test]
