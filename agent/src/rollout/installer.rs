@@ -116,6 +116,7 @@ impl<'a> Attempt<'a> {
         let rollouts = self.rollouts;
         match step {
             Step::Fetch => {
+                rollouts.blocking(|this| this.journal.create()).await?;
                 let parts = store::parts(&self.snapshot.core.state().revisions.history);
                 self.fetched = Some(rollouts.fetch_complete(parts).await?);
             }

@@ -99,6 +99,12 @@ impl Journal {
         Self { path, progress: Mutex::new(stored.unwrap_or_default()), is_inherited }
     }
 
+    /// Creates the file before the first revision is stored. The next agent would otherwise take that revision for
+    /// one that an earlier version has installed.
+    pub(super) fn create(&self) -> Result<()> {
+        if self.is_inherited || self.path.exists() { Ok(()) } else { self.set(self.get()) }
+    }
+
     pub(super) fn get(&self) -> Progress {
         lock(&self.progress).clone()
     }

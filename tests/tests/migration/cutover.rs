@@ -1,6 +1,6 @@
 //! Cutovers and rollbacks that succeed, with a client connected throughout.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context as _, Result, ensure};
 use baton_lab::manual_page::Page;
 
 use crate::{
@@ -157,8 +157,9 @@ fn the_keepalived_for_ipvs_and_the_one_for_vrrp_replace_each_other() -> Result<(
 fn replace_lb2(site: &Site) -> Result<()> {
     site.run("lb2", "systemctl stop baton; rm -r /var/lib/baton /etc/baton /run/baton")?;
     site.await_status("1/2 members online")?;
-    site.create("baton member replace lb2")?;
-    site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates").map(drop)
+    site.run("lb1", "rm -f /run/replace.log; baton member replace lb2 </dev/null >/run/replace.log 2>&1 &")?;
+    let printed = site.await_output("lb1", "cat /run/replace.log", "The firewalls")?;
+    site.run("lb2", printed.lines().find(|line| line.contains("baton cluster join")).context("no token")?).map(drop)
 }
 
 #[test]
@@ -178,10 +179,21 @@ fn a_replaced_node_loads_the_managed_files_after_the_cutover_that_it_has_missed(
     site.append(&format!("[[group.haproxy]]\nconfig = '{CFG}'\nmanaged = 'systemd'\n"))?;
     site.await_status("Cutover: ready")?;
     site.run("lb1", "baton cutover --yes")?;
-    site.run("lb1", &format!("sed -i s/stock/managed/ {CFG}; baton config apply --yes --settle 1s --file {CFG}"))?;
+    site.run_on_nodes("echo 192.0.2.99 >/etc/haproxy/denied")?;
+    let edit = "s/stock/managed/; s|bind :81|&\\n http-request deny if { src -f /etc/haproxy/denied }|";
+    site.run("lb1", &format!("sed -i '{edit}' {CFG}; baton config apply --yes --settle 1s --file {CFG}"))?;
+    let page = "curl --silent --noproxy '*' http://192.0.2.12:81/";
     site.run("lb2", &format!("systemctl stop baton; {start}"))?;
     replace_lb2(&site)?;
-    site.await_output("lb1", "curl --silent --noproxy '*' http://192.0.2.12:81/", "managed").map(drop)
+    site.await_output("lb1", page, "managed")?;
+
+    // The managed file is invalid until the operator has copied another one.
+    site.run("lb2", &format!("systemctl stop baton; rm /etc/haproxy/denied; {start}"))?;
+    replace_lb2(&site)?;
+    site.await_output("lb1", "cat /run/replace.log", "does not have the managed files yet")?;
+    site.await_status("lb2 cannot install revision")?;
+    site.run("lb2", "touch /etc/haproxy/denied")?;
+    site.await_output("lb1", page, "managed").map(drop)
 }
 
 #[test]
@@ -189,8 +201,12 @@ fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
     let site = Site::in_trial("replaced", "")?;
     site.run("lb1", "baton cutover --yes")?;
     replace_lb2(&site)?;
+    site.await_output("lb1", "cat /run/replace.log", "lb2 is a voting member again")?;
+    site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates")?;
     // The status omits some warnings while a member is cutting over.
     site.await_output("lb1", "baton status --json | tr -d ' \\n'", r#""unfinished":[]"#)?;
+    // The new machine has had no VIP for a while, which is no filter.
+    site.run("lb1", "! journalctl -u baton | grep 'problem detected.*cannot forward'")?;
     site.run("lb1", "systemctl stop baton")?;
     site.await_service("lb2")
 }
