@@ -12,6 +12,8 @@ use baton_rollout::{bundle::Bundle, install};
 
 const INTERVAL: Duration = Duration::from_secs(4);
 const NAMED_MAX: usize = 3;
+/// The advice names more files, because some may be valid only together.
+const OPTIONS_MAX: usize = 10;
 
 /// The inode and the time of the last change of a file that exists.
 type Stamp = Option<(u64, i64, i64)>;
@@ -60,7 +62,8 @@ impl Rollouts {
             }
             if reported.as_ref() != Some(&paths) {
                 let warning = (!paths.is_empty()).then(|| {
-                    let options: String = paths.iter().take(NAMED_MAX).map(|path| format!(" --file {path}")).collect();
+                    let options: String =
+                        paths.iter().take(OPTIONS_MAX).map(|path| format!(" --file {path}")).collect();
                     format!(
                         "{} has another version of {} than the last revision; run `baton config apply{options}` on \
                          the node with the right one, or `baton config apply --forget PATH`",

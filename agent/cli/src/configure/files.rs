@@ -56,7 +56,7 @@ pub(super) fn mention_edits(mut error: CliError, arguments: &[String]) -> CliErr
         && let Some(path) = edited.find(|path| message.contains(&*path.to_string_lossy()))
     {
         let path = path.display();
-        *message += &format!("\nThis machine still has your edit of {path}. Correct it before its service restarts");
+        *message += &format!("\nIf you have edited {path} on this machine, correct it before its service restarts");
     }
     error
 }

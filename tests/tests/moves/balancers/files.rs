@@ -37,7 +37,7 @@ fn a_reload_may_move_the_stats_socket() -> Result<()> {
 fn a_rejected_edit_is_reported_until_it_is_undone() -> Result<()> {
     let pair = Balancers::haproxy("undone", "")?;
     pair.run("lb1", &format!("echo '  nonsense' >>{CFG}"))?;
-    pair.expect("lb1", APPLY, 3, &format!("This machine still has your edit of {CFG}"))?;
+    pair.expect("lb1", APPLY, 3, &format!("If you have edited {CFG} on this machine"))?;
     pair.await_status("has changed since HAProxy loaded it")?;
     pair.run("lb1", &format!("sed -i /nonsense/d {CFG}"))?;
     pair.await_health()
