@@ -42,7 +42,9 @@ use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::ids::Incarnation;
 use baton_config::Config;
 use baton_host::{
-    clock, early_reload, rcu,
+    clock, early_reload,
+    process::Inherited,
+    rcu,
     realtime::{self, PriorityBoost},
     workers,
 };
@@ -85,6 +87,7 @@ const RESERVED_DESCRIPTORS: u16 = 4096;
 /// `file` for the member `name`, and a reload reads that file again.
 pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()> {
     early_reload::block().context("cannot block SIGHUP")?;
+    let inherited = Inherited::find();
     // A takeover opens sockets, and must not wait for the kernel to enlarge the table.
     if let Err(error) = baton_host::descriptors::reserve(RESERVED_DESCRIPTORS) {
         warn!(%error, "cannot reserve file descriptors; the first takeover may be slower");
@@ -293,6 +296,7 @@ pub fn run(config: Config, file: &Path, name: Option<&str>) -> anyhow::Result<()
     };
     wiring.reporting(reporter, events, event_messages);
     let runtime = workers::runtime()?;
+    runtime.spawn(inherited.reap());
     runtime.spawn_blocking(move || start_events::record(&config, reloaded, &recorder));
     let serve = async {
         wiring.operations(rollout_messages)?;

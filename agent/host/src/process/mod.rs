@@ -6,6 +6,7 @@ mod activity;
 mod context;
 mod exit_pipe;
 mod fork;
+mod inherited;
 mod launch;
 mod run;
 mod stat;
@@ -30,6 +31,7 @@ pub use activity::Activity;
 pub use context::own_service;
 pub use exit_pipe::try_pidfd;
 pub use fork::CgroupEntry;
+pub use inherited::Inherited;
 pub use launch::{Launch, PATH, launch};
 pub use run::{CommandOutput, run, run_with_environment, run_with_input, spawn};
 pub(crate) use stat::Stat;
@@ -289,15 +291,6 @@ impl Process {
             Ok(()) | Err(Errno::SRCH) => Ok(()),
             Err(e) => Err(e.into()),
         }
-    }
-}
-
-/// Reaps a child from before a restart in place, if it has exited.
-pub fn reap(identity: &Identity) {
-    if let Ok(child) = Process::child(identity.pid)
-        && child.identity().is_ok_and(|found| found == *identity)
-    {
-        child.exit_status();
     }
 }
 

@@ -23,12 +23,7 @@ use serde::de::DeserializeOwned;
 use tokio::{sync::watch, time::timeout};
 
 use super::{
-    Daemon, Database, Outcome,
-    audit::Audit,
-    mariadb::MariaDb,
-    postgresql::PostgreSql,
-    redis::Redis,
-    session::{Session, Sessions},
+    Daemon, Database, Outcome, audit::Audit, mariadb::MariaDb, postgresql::PostgreSql, redis::Redis, session::Sessions,
     transfer::Outgoing,
 };
 use crate::{ResourceInfo, command_runner::CommandRunner, common::save_state, ocf::config::Ocf};
@@ -66,7 +61,7 @@ impl Shared {
             return shared;
         }
         let shared = Arc::new(Self {
-            sessions: Sessions { control: Session::new(key.clone()), audit: Session::new(info.file("audit-session")) },
+            sessions: Sessions::default(),
             absences: AtomicUsize::new(0),
             audit: watch::Sender::default(),
             outgoing: Outgoing::default(),

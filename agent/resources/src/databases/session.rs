@@ -1,16 +1,11 @@
 //! Baton's own connection to a server. It stays open, so it still works when the clients have used up
 //! all others, or when the password has changed.
 
-use std::{fmt, fs, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{fmt, io, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
-use baton_host::{
-    process::{self, Identity},
-    tasks,
-};
+use baton_host::tasks;
 use tokio::{sync::Mutex, time::timeout};
-
-use crate::common::save_state;
 
 /// A statement that takes longer costs the connection.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -70,11 +65,6 @@ impl From<QueryError> for String {
 #[async_trait]
 pub(super) trait Connection: fmt::Debug + Send {
     async fn execute(&mut self, statement: &str) -> Result<String, QueryError>;
-
-    /// Returns the client program that holds the connection, if there is one.
-    fn client(&self) -> Option<Identity> {
-        None
-    }
 }
 
 #[async_trait]
@@ -82,7 +72,7 @@ pub(super) trait Login: Sync {
     async fn log_in(&self) -> Result<Box<dyn Connection>, QueryError>;
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Sessions {
     /// Reads positions and changes roles. Its queries must take no lock that a waiting commit can hold,
     /// because this session ends that wait.
@@ -90,24 +80,12 @@ pub(super) struct Sessions {
     pub audit: Session,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Session {
     connection: Arc<Mutex<Option<Box<dyn Connection>>>>,
-    /// The file that names the client program.
-    record: PathBuf,
 }
 
 impl Session {
-    pub fn new(record: PathBuf) -> Self {
-        // The client of an agent that has restarted in place has exited, and is a child of this one.
-        if let Ok(bytes) = fs::read(&record)
-            && let Ok(identity) = serde_json::from_slice::<Identity>(&bytes)
-        {
-            process::reap(&identity);
-        }
-        Self { connection: Arc::default(), record }
-    }
-
     /// Executes a statement, which must be quick and safe to repeat.
     pub async fn execute(&self, login: &dyn Login, statement: &str) -> Result<String, QueryError> {
         loop {
@@ -117,10 +95,6 @@ impl Session {
                 Some(connection) => connection,
                 None => login.log_in().await?,
             };
-            if is_new && let Some(client) = connection.client() {
-                // Without the record, only a zombie process can be left.
-                save_state(&self.record, &client).ok();
-            }
             // The task outlives a caller that gives up, because the connection may be irreplaceable.
             let statement = statement.to_owned();
             let exchange = tasks::spawn(async move {

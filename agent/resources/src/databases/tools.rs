@@ -11,7 +11,7 @@ use std::{
 };
 
 use baton_host::{
-    process::{Account, ExitReason, Identity, Launch, Process, launch},
+    process::{Account, ExitReason, Launch, Process, launch},
     secrets,
     tasks::spawn_blocking,
 };
@@ -197,10 +197,6 @@ pub struct Stream {
 }
 
 impl Stream {
-    pub fn identity(&self) -> Option<Identity> {
-        self.process.0.as_ref()?.identity().ok()
-    }
-
     /// Sends input to an interactive client, and returns its output up to the line that `is_last` accepts.
     pub async fn converse(&mut self, input: &str, is_last: impl Fn(&str) -> bool) -> Result<String, QueryError> {
         // If the client has exited, its output has the reason.

@@ -143,3 +143,14 @@ fn a_full_stats_socket_is_not_a_hang() -> Result<()> {
     pair.expect("lb1", "baton move web --dry-run", 0, "would skip the newest runtime changes")?;
     pair.leave("lb1", "baton move web --no-drain", "skipped the newest runtime changes")
 }
+
+#[test]
+fn the_children_that_an_agent_inherits_do_not_stay_as_zombies() -> Result<()> {
+    let pair = Balancers::nginx("inherited", "")?;
+    // The shell leaves children to the agent, as a restart in place does.
+    let unit = "[Service]\nExecStart=\nExecStart=/bin/sh -c 'sleep 3 & sleep 0.1 & exec /usr/bin/baton agent'\n";
+    pair.members["lb2"].write("/etc/systemd/system/baton.service.d/children.conf", 0o644, unit)?;
+    pair.run("lb2", "systemctl daemon-reload; systemctl restart baton")?;
+    pair.await_output("lb2", "pgrep -x sleep --parent $(systemctl show -P MainPID baton) || echo none", "none")
+        .map(drop)
+}

@@ -2,7 +2,7 @@
 
 use async_trait::async_trait;
 use baton_config::SecretText;
-use baton_host::{process::Identity, secrets};
+use baton_host::secrets;
 
 use super::MariaDb;
 use crate::databases::{
@@ -127,9 +127,5 @@ impl Connection for Client {
             Some(error) => Err(QueryError::Statement(redact(error.split_once(": ").map_or(error, |(_, text)| text)))),
             None => Ok(output),
         }
-    }
-
-    fn client(&self) -> Option<Identity> {
-        self.stream.identity()
     }
 }

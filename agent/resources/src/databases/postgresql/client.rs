@@ -2,7 +2,7 @@
 //! password file work.
 
 use async_trait::async_trait;
-use baton_host::{process::Identity, secrets};
+use baton_host::secrets;
 
 use super::PostgreSql;
 use crate::databases::{
@@ -135,10 +135,6 @@ impl Connection for Client {
         } else {
             Err(QueryError::Statement(format!("PostgreSQL responded with {}", secrets::quote_output(result.trim()))))
         }
-    }
-
-    fn client(&self) -> Option<Identity> {
-        self.0.identity()
     }
 }
 
