@@ -164,8 +164,11 @@ impl Tracker {
     fn refresh(&mut self, servers: u64) -> Result<(), RuntimeError> {
         let worker = &self.access.worker;
         self.slots.entry(Part::Servers).and_modify(|slot| slot.signature = servers);
-        if self.counted.is_none_or(|at| at.elapsed() >= RECOUNT_INTERVAL) {
-            let cost = QUERY_COST + CERTIFICATE_COST * Certificates::names(worker)?.len();
+        // The scan of the certificates reports a failure, which must not hold up the other parts.
+        if self.counted.is_none_or(|at| at.elapsed() >= RECOUNT_INTERVAL)
+            && let Ok(names) = Certificates::names(worker)
+        {
+            let cost = QUERY_COST + CERTIFICATE_COST * names.len();
             self.slots.entry(Part::Certificates).and_modify(|slot| slot.cost = cost);
             self.counted = Some(Instant::now());
         }

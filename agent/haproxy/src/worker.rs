@@ -1,6 +1,8 @@
 //! Commands for one particular worker. During a reload, two workers share the stats socket, and the response
 //! of the wrong one would look like a runtime change. So would a response that was cut short.
 
+use std::{thread::sleep, time::Duration};
+
 use crate::{
     response::Info,
     runtime::{Client, RuntimeError},
@@ -8,6 +10,10 @@ use crate::{
 
 /// The most that is sent at once, which fits even into half of HAProxy's default buffer (`tune.bufsize`).
 pub(crate) const BATCH_BYTES_MAX: usize = 7 << 10;
+/// HAProxy sends this line instead of a response while another session reads or changes a TLS file.
+const LOCKED: &str = "Operations on certificates are currently locked!";
+const LOCKED_ATTEMPTS: usize = 5;
+const LOCKED_INTERVAL: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Debug)]
 pub struct Worker {
@@ -18,6 +24,18 @@ pub struct Worker {
 impl Worker {
     /// Returns this worker's complete response.
     pub fn query(&self, command: &str) -> Result<String, RuntimeError> {
+        // Baton only reads TLS files, so it can repeat any command that finds them locked.
+        for _ in 0..LOCKED_ATTEMPTS {
+            let response = self.query_once(command)?;
+            if !command.starts_with("show ssl ") || !response.lines().any(|line| line == LOCKED) {
+                return Ok(response);
+            }
+            sleep(LOCKED_INTERVAL);
+        }
+        Err(RuntimeError::Interrupted)
+    }
+
+    fn query_once(&self, command: &str) -> Result<String, RuntimeError> {
         let mut response = self.client.query(&format!("{command};show info"))?;
         let end = response.rfind("\nName: ").ok_or(RuntimeError::Interrupted)?;
         let info = Info::parse(&response[end..]);

@@ -65,10 +65,6 @@ impl Source for Certificates {
     fn scan(&mut self, worker: &Worker) -> Result<Scan, RuntimeError> {
         let names = Self::names(worker)?;
         let details = worker.query_all(names.iter().map(|name| format!("show ssl cert {}", escape(name))))?;
-        // HAProxy shows nothing while another session commits a certificate.
-        if details.contains("currently locked") {
-            return Err(RuntimeError::Interrupted);
-        }
         let current = parse_fingerprints(&details);
         if let Some(earlier) = self.earlier.take() {
             self.known = earlier;

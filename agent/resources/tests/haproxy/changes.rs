@@ -1,6 +1,6 @@
 //! Tests of the copying of runtime changes between two HAProxy instances.
 
-use std::fs;
+use std::{fs, io::Write as _, os::unix::net::UnixStream, thread, time::Duration};
 
 use baton_resources::{Resource as _, Stateful as _, haproxy::Contact};
 
@@ -140,6 +140,39 @@ fn added_servers_and_certificates_are_reported_until_both_nodes_have_them() {
         owner.reload();
         standby.changes();
         assert!(standby.server("new").ends_with("ready"), "a reload of the owner has disabled the standby's server");
+    });
+}
+
+#[test]
+fn another_session_that_reads_the_certificates_does_not_look_like_a_change() {
+    isolated(|lab| {
+        lab.write_data();
+        let owner = lab.serving(lab.start("lb1", CFG));
+        // HAProxy keeps its certificates locked until it has sent the whole list, and nobody reads this one.
+        for number in 0..200 {
+            lab.api(&owner, &format!("new ssl cert {number}{}.pem", "x".repeat(3000)));
+        }
+        let socket = &owner.socket;
+        let lock = || UnixStream::connect(socket).and_then(|mut it| it.write_all(b"show ssl cert\n").map(|()| it));
+        let pause = || thread::sleep(Duration::from_millis(1));
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| (0..2000).try_for_each(|_| lock().map(|_session| pause()).map(|()| pause())));
+            while !reader.is_finished() {
+                assert_eq!(owner.changes(), NONE);
+            }
+            reader.join().unwrap().unwrap();
+        });
+
+        // A lasting lock does not hide the changes of other parts.
+        let mut sessions = Vec::new();
+        let is_locked = || {
+            sessions.push(lock().unwrap());
+            pause();
+            owner.query("show ssl cert").contains("locked")
+        };
+        until(is_locked, || "the certificates are not locked".into());
+        owner.query("set server b/s2 state maint");
+        assert_eq!(owner.changes(), ["server b/s2 state"]);
     });
 }
 

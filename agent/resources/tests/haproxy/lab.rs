@@ -207,7 +207,7 @@ pub struct Node {
     pub id: VoterId,
     pub haproxy: Haproxy,
     pub events: Receiver<ResourceEvent>,
-    socket: PathBuf,
+    pub socket: PathBuf,
 }
 
 impl Node {
