@@ -281,7 +281,7 @@ fn invite_with_existing_config(args: &Args, file: &Path) -> Result<Invitation, C
         )));
     }
     let is_contradicted = match args.trial {
-        Some(old_daemon) => !trial::resumes(old_daemon, &args.draft(), &candidate),
+        Some(old_daemon) => !trial::resumes(old_daemon, args.name.as_deref(), &args.draft(), &candidate),
         None => args.describes_cluster() && !matches_existing_config(args, &candidate, &text),
     };
     if is_contradicted {

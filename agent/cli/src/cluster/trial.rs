@@ -61,18 +61,17 @@ pub(super) fn invite(
     Ok(Invitation { me, port: DEFAULT_PORT, key, admin_key, invitees, draft: Some(draft), is_trial: true })
 }
 
-/// Returns whether an existing configuration is that of the requested trial.
-pub(super) fn resumes(old_daemon: OldDaemon, draft: &Draft, existing: &Config) -> bool {
+/// Returns whether an existing configuration is that of the requested trial. Omitted options match anything.
+pub(super) fn resumes(old_daemon: OldDaemon, name: Option<&str>, draft: &Draft, existing: &Config) -> bool {
     let mut machines = draft.nodes.iter().chain(&draft.arbiters);
     let has_same_members = machines.all(|machine| {
         let Some(member) = existing.shared.voter_named(&machine.name) else { return false };
         machine.backplane.iter().all(|address| member.links.iter().any(|link| link.address == *address))
     });
     let count = draft.nodes.len() + draft.arbiters.len();
-    // Without members, the options describe no cluster.
-    let is_same_cluster =
-        count == 0 || (count == existing.shared.voters.len() && draft.cluster == *existing.shared.name);
-    existing.shared.migrate_from == Some(old_daemon) && has_same_members && is_same_cluster
+    let has_all_members = count == 0 || count == existing.shared.voters.len();
+    let has_same_name = name.is_none_or(|name| name == &*existing.shared.name);
+    existing.shared.migrate_from == Some(old_daemon) && has_same_members && has_all_members && has_same_name
 }
 
 /// Returns an imported configuration if it is valid. Otherwise saves it for the operator to complete.
