@@ -112,7 +112,7 @@ impl Migration {
 
     /// Whether this trial may be about to end, as that of a new machine does if the others have cut over.
     pub fn may_leave_trial(&self) -> bool {
-        self.config().is_trial() && (self.is_in_progress() || self.may_have_missed_cutover(&self.progress()))
+        self.may_have_missed_cutover() || (self.config().is_trial() && self.is_in_progress())
     }
 
     /// Whether the old daemon is about to get the groups back, or would if one failed.
@@ -159,7 +159,7 @@ impl Migration {
     fn publish_holds(&self) {
         let config = self.config();
         let progress = self.progress();
-        let may_be_behind = config.is_trial() && self.may_have_missed_cutover(&progress);
+        let may_be_behind = self.may_have_missed_cutover();
         let node = &*config.this.name;
         let mut holds = Vec::new();
         for group in config.shared.groups.values().filter(|group| group.nodes.contains(&config.this.id)) {

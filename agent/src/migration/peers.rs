@@ -44,14 +44,14 @@ impl Migration {
     pub(super) async fn stay_in_contact(self: Arc<Self>, peer: VoterId) {
         let mut changes = self.record.subscribe();
         // A member that has long finished does not ask, and would take a new machine for unfinished forever.
-        let mut told = None;
+        let mut sent = None;
         loop {
             let progress = changes.borrow_and_update().progress.clone();
             let is_over = !self.config().is_trial() && progress.is_finished() && self.has_finished(peer, &progress);
-            if !is_over || told.as_ref() != Some(&progress) {
+            if !is_over || sent.as_ref() != Some(&progress) {
                 // The member counts as lost if this keeps failing.
                 if let Ok(Ok(())) = timeout(TIMEOUT, self.ask(peer, false)).await {
-                    told = Some(progress.clone());
+                    sent = Some(progress.clone());
                 }
                 let interval = if progress.is_finished() { TRIAL_INTERVAL } else { CUTOVER_INTERVAL };
                 timeout(interval, changes.changed()).await.ok();
@@ -106,15 +106,18 @@ impl Migration {
     pub fn is_in_progress_anywhere(&self) -> bool {
         let own = self.progress();
         let heard = Vec::from_iter(self.known().peers.keys().copied());
-        !own.is_finished() || heard.into_iter().any(|peer| !self.has_finished(peer, &own))
+        !own.is_finished() || heard.into_iter().any(|peer| !self.has_finished(peer, &own) && !self.is_lost(peer, None))
     }
 
-    pub(super) fn may_have_missed_cutover(&self, own: &Progress) -> bool {
+    /// Whether this member runs as a trial although the others may have cut over.
+    pub(super) fn may_have_missed_cutover(&self) -> bool {
+        let own = self.progress();
         let known = self.known();
         let serves = |other: &Progress| {
             other.is_finished() && other.attempt.target == Side::Baton && other.attempt.rank() >= own.attempt.rank()
         };
-        known.peers.is_empty() || known.peers.values().any(|heard| serves(&heard.report.progress))
+        self.config().is_trial()
+            && (known.peers.is_empty() || known.peers.values().any(|heard| serves(&heard.report.progress)))
     }
 
     pub(super) fn has_heartbeats(&self, peer: VoterId) -> bool {
