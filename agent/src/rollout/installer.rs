@@ -47,6 +47,7 @@ use baton_serving::{
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// See [`ResourceReload::IfStartedSoon`].
 const ADOPTION_TIMEOUT: Duration = Duration::from_secs(1);
+/// This is half of the time for which the other members wait before they revert a change.
 const CUTOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often an interrupted reload is repeated. One move can interrupt it three times: when the drain
 /// begins, when the group stops, and when it returns.
@@ -165,8 +166,7 @@ impl<'a> Attempt<'a> {
             }
             Step::RestartAgent => rollouts.restart_with(Arc::clone(&self.target)).await?,
             Step::ReloadResources => {
-                // The delay could make the members revert a change that they are still verifying.
-                if !record.writes.is_empty() && record.installation.unconfirmed.is_none() {
+                if !record.writes.is_empty() {
                     rollouts.await_end_of_trial().await;
                 }
                 let reloads = std::mem::take(&mut self.reloads);
