@@ -1,4 +1,4 @@
-//! What one receiver has been told. It is stored in the data directory, so a reboot repeats nothing.
+//! The alerts that were sent to one receiver. They are stored on disk, so a reboot repeats nothing.
 
 use std::{
     fs,
@@ -28,7 +28,7 @@ struct Resolved {
     at_ns: u64,
 }
 
-/// What a receiver has not been told yet.
+/// The changes that have not been sent to a receiver yet.
 #[derive(Debug)]
 pub(super) struct News {
     pub new: Vec<Fired>,
@@ -52,13 +52,13 @@ impl Ledger {
     }
 
     fn find(&self, fired: &Fired) -> Option<&Fired> {
-        self.firing.iter().find(|told| told.alert.labels == fired.alert.labels && told.occurrence == fired.occurrence)
+        self.firing.iter().find(|sent| sent.alert.labels == fired.alert.labels && sent.occurrence == fired.occurrence)
     }
 
     pub fn news(&self, active: &Firing) -> News {
         News {
             new: active.values().filter(|fired| self.find(fired).is_none()).cloned().collect(),
-            resolved: self.firing.iter().filter(|told| !active.contains_key(&told.alert.labels)).cloned().collect(),
+            resolved: self.firing.iter().filter(|sent| !active.contains_key(&sent.alert.labels)).cloned().collect(),
         }
     }
 
@@ -72,17 +72,17 @@ impl Ledger {
     }
 
     /// Removes from the news what another member has delivered about the same incident.
-    pub fn remove_told(&self, news: &mut News, told: &DeliveredAlert, now_ns: u64) {
-        let is_same = |fired: &Fired| fired.alert.labels == told.labels && fired.occurrence == told.occurrence;
-        let told_at = now_ns.saturating_sub(told.ago_ns);
-        let has_ended_since = self.resolved.iter().any(|own| own.labels == told.labels && own.at_ns > told_at);
-        if told.occurrence.is_some() || !(told.is_resolved || has_ended_since) {
+    pub fn remove_delivered(&self, news: &mut News, sent: &DeliveredAlert, now_ns: u64) {
+        let is_same = |fired: &Fired| fired.alert.labels == sent.labels && fired.occurrence == sent.occurrence;
+        let sent_at = now_ns.saturating_sub(sent.ago_ns);
+        let has_ended_since = self.resolved.iter().any(|own| own.labels == sent.labels && own.at_ns > sent_at);
+        if sent.occurrence.is_some() || !(sent.is_resolved || has_ended_since) {
             news.new.retain(|fired| !is_same(fired));
         }
-        if told.is_resolved {
-            news.resolved.retain(|fired| !is_same(fired) || told_at < fired.since_ns);
-        } else if let Some(summary) = &told.summary
-            && let Some(fired) = news.resolved.iter_mut().find(|fired| is_same(fired) && told_at < fired.since_ns)
+        if sent.is_resolved {
+            news.resolved.retain(|fired| !is_same(fired) || sent_at < fired.since_ns);
+        } else if let Some(summary) = &sent.summary
+            && let Some(fired) = news.resolved.iter_mut().find(|fired| is_same(fired) && sent_at < fired.since_ns)
         {
             fired.alert.annotations.insert(SUMMARY.to_owned(), summary.clone());
         }

@@ -45,7 +45,7 @@ impl Message<'_> {
             (None, Some(resolved)) => format!("Resolved: {}", annotation(resolved, "summary")),
             (None, None) => String::new(),
         };
-        let first: String = first.replace(char::is_control, " ").chars().take(SUBJECT_CHARS_MAX).collect();
+        let first = shorten(first.replace(char::is_control, " "));
         match self.new.len() + self.resolved.len() {
             0 | 1 => format!("[{}] {first}", self.cluster),
             count => format!("[{}] {first} (and {} more)", self.cluster, count - 1),
@@ -93,4 +93,11 @@ fn rank(fired: &Fired) -> u8 {
         _ if fired.occurrence.is_some() => 1,
         _ => 2,
     }
+}
+
+/// Cuts a long subject after a word.
+fn shorten(text: String) -> String {
+    let Some((limit, _)) = text.char_indices().nth(SUBJECT_CHARS_MAX) else { return text };
+    let end = text[..limit].rfind(' ').filter(|end| *end > limit / 2).unwrap_or(limit);
+    format!("{}...", &text[..end])
 }

@@ -116,7 +116,7 @@ impl AlertSender {
         for reply in join_all(online.into_iter().map(ask)).await {
             // Without a reply, a second message is better than none.
             if let Ok(Ok(MemberReply::Delivered(delivered))) = reply {
-                delivered.iter().for_each(|told| self.ledger.remove_told(news, told, clock::wall()));
+                delivered.iter().for_each(|sent| self.ledger.remove_delivered(news, sent, clock::wall()));
             }
         }
     }

@@ -238,7 +238,7 @@ fn a_member_omits_only_what_another_has_said_about_the_same_incident() {
     let active = |fired: Fired| Firing::from([(fired.alert.labels.clone(), fired)]);
     let remaining = |own: &Ledger, other: &Ledger, active: &Firing, now| {
         let mut news = own.news(active);
-        other.clone().summary(now).iter().for_each(|told| own.remove_told(&mut news, told, now));
+        other.clone().summary(now).iter().for_each(|sent| own.remove_delivered(&mut news, sent, now));
         (news.new.len(), news.resolved.len())
     };
     let (mut own, mut other, none) = (Ledger::default(), Ledger::default(), Firing::new());
@@ -276,7 +276,7 @@ fn an_alert_ends_under_the_title_with_which_it_began() {
     later.record(&active(titled("would degrade web", 20)), 20);
     for (own, other) in [(&first, &later), (&later, &first)] {
         let mut news = own.news(&Firing::new());
-        other.clone().summary(30).iter().for_each(|told| own.remove_told(&mut news, told, 30));
+        other.clone().summary(30).iter().for_each(|sent| own.remove_delivered(&mut news, sent, 30));
         assert_eq!(message(&[], &news.resolved).subject(), "[lb] Resolved: would stop web");
     }
 }
@@ -296,4 +296,11 @@ fn the_output_of_a_check_stays_text_in_a_subject_and_in_a_chat() {
     let chat = message(&fired, &[]).for_chat();
     assert!(chat.contains("&lt;!channel&gt;") && !chat.contains("@all"), "{chat}");
     assert!(message(&[], &fired).subject().starts_with("[lb] Resolved: web"));
+}
+
+#[test]
+fn a_long_subject_is_cut_after_a_word() {
+    let subject = |summary: String| message(&[titled(&summary, 0)], &[]).subject();
+    assert_eq!(subject("backend ".repeat(30)), format!("[lb] {}backend...", "backend ".repeat(17)));
+    assert_eq!(subject(format!("a {}", "é".repeat(200))), format!("[lb] a {}...", "é".repeat(148)));
 }
