@@ -1,13 +1,13 @@
 //! Reaps the children that the agent's previous program has left to it in a restart in place.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::Process;
+use super::{Process, children_of};
 
-/// Whoever has adopted a child gets this long to read its exit status, which the kernel reports only once.
+/// The time in which a resource that has adopted a child can read its exit status. The kernel reports it only once.
 const ADOPTER_DELAY: Duration = Duration::from_secs(1);
 
 /// The inherited children that were still running.
@@ -17,8 +17,8 @@ pub struct Inherited(Vec<Process>);
 impl Inherited {
     /// Reaps those that have exited. Must be called before this program starts a child of its own.
     pub fn find() -> Self {
-        let listed = fs::read_to_string(format!("/proc/self/task/{}/children", std::process::id())).unwrap_or_default();
-        let children = listed.split_ascii_whitespace().filter_map(|pid| Process::child(pid.parse().ok()?).ok());
+        let pids = children_of(std::process::id()).unwrap_or_default();
+        let children = pids.into_iter().filter_map(|pid| Process::child(pid).ok());
         Self(children.filter(|child| child.exit_status().is_none()).collect())
     }
 

@@ -190,8 +190,7 @@ impl Process {
     /// # Errors
     /// Fails if the process has exited, or if the kernel lacks CONFIG_PROC_CHILDREN.
     pub fn children(&self) -> io::Result<Vec<u32>> {
-        let text = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.pid))?;
-        Ok(text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
+        children_of(self.pid)
     }
 
     /// Returns the command name, which the kernel truncates to 15 bytes.
@@ -292,6 +291,11 @@ impl Process {
             Err(e) => Err(e.into()),
         }
     }
+}
+
+fn children_of(pid: u32) -> io::Result<Vec<u32>> {
+    let text = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    Ok(text.split_ascii_whitespace().filter_map(|pid| pid.parse().ok()).collect())
 }
 
 fn to_pid(pid: u32) -> io::Result<Pid> {
