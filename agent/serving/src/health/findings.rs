@@ -132,7 +132,7 @@ fn forwarding(snapshot: &Snapshot) -> Vec<Condition> {
     for (peer, state) in &snapshot.datapath.forwarding {
         let next = match state {
             // The peer may have none of the probed VIPs, and the mismatch has a warning of its own.
-            Forwarding::Filtered if snapshot.peer(*peer).digest != snapshot.datapath.digest => continue,
+            Forwarding::Filtered if snapshot.peer(*peer).digest != snapshot.digest() => continue,
             Forwarding::Filtered => format!("Allow UDP port {} between the nodes in all firewalls", config.shared.port),
             Forwarding::NoTunnelInterface => "Run `modprobe tun`, or give the container that device".to_owned(),
             _ => continue,

@@ -44,7 +44,7 @@ fn are_served(vips: &BTreeSet<IpAddr>) -> bool {
     let listed = TcpSockets::open().and_then(|mut sockets| {
         sockets.for_each_open(|connection| {
             let is_client = vips.contains(&connection.local) && connection.local != connection.remote;
-            // Data that has to be repeated serves nobody, however recently it was sent.
+            // A connection that retransmits does not show that its client is served.
             if !is_client || connection.replies.timeouts > 0 {
                 return;
             }
