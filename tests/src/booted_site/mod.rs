@@ -94,14 +94,26 @@ impl BootedSite {
 
     /// Runs `baton cluster init` on lb1, and the command that it prints on the other members. Returns that command.
     pub fn create(&self, init: &str) -> Result<String> {
+        let join = self.invite(init)?;
+        self.await_inviter("finished")?;
+        Ok(join)
+    }
+
+    /// Like [`Self::create`], but leaves the command on lb1 running.
+    pub fn invite(&self, init: &str) -> Result<String> {
+        self.run("lb1", "rm -f /run/init.log")?;
         self.run("lb1", &format!("({} && echo finished) </dev/null >/run/init.log 2>&1 &", init.trim()))?;
-        let printed = self.await_output("lb1", "cat /run/init.log", "The firewalls")?;
+        let printed = self.await_inviter("The firewalls")?;
         let join = printed.lines().find(|line| line.contains("baton cluster join")).context("no token")?.trim();
         for member in self.members.keys().rev().filter(|member| *member != "lb1") {
             self.run(member, join).with_context(|| self.run("lb1", "cat /run/init.log").unwrap_or_default())?;
         }
-        self.await_output("lb1", "cat /run/init.log", "finished")?;
         Ok(join.to_owned())
+    }
+
+    /// Waits for output of the command of [`Self::invite`]. `finished` follows if the command succeeds.
+    pub fn await_inviter(&self, expected: &str) -> Result<String> {
+        self.await_output("lb1", "cat /run/init.log", expected)
     }
 
     pub fn edit(&self, editor: &str) -> Result<String> {

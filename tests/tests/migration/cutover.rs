@@ -1,6 +1,6 @@
 //! Cutovers and rollbacks that succeed, with a client connected throughout.
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use baton_lab::manual_page::Page;
 
 use crate::{
@@ -157,9 +157,7 @@ fn the_keepalived_for_ipvs_and_the_one_for_vrrp_replace_each_other() -> Result<(
 fn replace_lb2(site: &Site) -> Result<()> {
     site.run("lb2", "systemctl stop baton; rm -r /var/lib/baton /etc/baton /run/baton")?;
     site.await_status("1/2 members online")?;
-    site.run("lb1", "rm -f /run/replace.log; baton member replace lb2 </dev/null >/run/replace.log 2>&1 &")?;
-    let printed = site.await_output("lb1", "cat /run/replace.log", "The firewalls")?;
-    site.run("lb2", printed.lines().find(|line| line.contains("baton cluster join")).context("no token")?).map(drop)
+    site.invite("baton member replace lb2").map(drop)
 }
 
 #[test]
@@ -176,6 +174,7 @@ fn a_replaced_node_loads_the_managed_files_after_the_cutover_that_it_has_missed(
     let init = format!("baton cluster init --trial keepalived {MEMBERS} --tie-breaker network --timeout 1s");
     site.expect("lb1", &format!("{init} --haproxy"), 2, "`--haproxy` has no effect")?;
     site.expect("lb1", &format!("{init} --name other"), 2, "already exists")?;
+    site.expect("lb1", "baton cluster init --trial keepalived --timeout 1s --name other", 2, "already exists")?;
     site.append(&format!("[[group.haproxy]]\nconfig = '{CFG}'\nmanaged = 'systemd'\n"))?;
     site.await_status("Cutover: ready")?;
     site.run("lb1", "baton cutover --yes")?;
@@ -190,7 +189,7 @@ fn a_replaced_node_loads_the_managed_files_after_the_cutover_that_it_has_missed(
     // The managed file is invalid until the operator has copied another one.
     site.run("lb2", &format!("systemctl stop baton; rm /etc/haproxy/denied; {start}"))?;
     replace_lb2(&site)?;
-    site.await_output("lb1", "cat /run/replace.log", "does not have the managed files yet")?;
+    site.await_inviter("does not have the managed files yet")?;
     site.await_status("lb2 cannot install revision")?;
     site.run("lb2", "touch /etc/haproxy/denied")?;
     site.await_output("lb1", page, "managed").map(drop)
@@ -201,11 +200,11 @@ fn a_replaced_node_serves_although_it_has_missed_the_cutover() -> Result<()> {
     let site = Site::in_trial("replaced", "")?;
     site.run("lb1", "baton cutover --yes")?;
     replace_lb2(&site)?;
-    site.await_output("lb1", "cat /run/replace.log", "lb2 is a voting member again")?;
+    ensure!(site.await_inviter("finished")?.contains("lb2 is a voting member again"));
     site.await_output("lb2", "baton status", "1/1 groups serving, 2/2 members online. Tolerates")?;
     // The status omits some warnings while a member is cutting over.
     site.await_output("lb1", "baton status --json | tr -d ' \\n'", r#""unfinished":[]"#)?;
-    // The new machine has had no VIP for a while, which is no filter.
+    // The probes that were lost while the new machine had no VIP must not be blamed on a firewall.
     site.run("lb1", "! journalctl -u baton | grep 'problem detected.*cannot forward'")?;
     site.run("lb1", "systemctl stop baton")?;
     site.await_service("lb2")

@@ -89,7 +89,7 @@ fn a_drain_survives_a_restart_of_either_agent_in_place() -> Result<()> {
 }
 
 /// Restarts one agent in place, and waits until it has decided how to forward to the other.
-fn reload_alone(exercise: &mut Exercise, node: usize) -> Result<Value> {
+fn restart_alone(exercise: &mut Exercise, node: usize) -> Result<Value> {
     exercise.command(node, &["restart"])?;
     exercise.eventually(|it| {
         let status = Baton::status(&it.scene.lab, &it.scene.lab.nodes[node])?.context("no status")?;
@@ -100,7 +100,7 @@ fn reload_alone(exercise: &mut Exercise, node: usize) -> Result<Value> {
 }
 
 #[test]
-fn a_drain_survives_the_reload_of_one_node_with_new_vips() -> Result<()> {
+fn a_drain_survives_the_restart_of_one_node_with_new_vips() -> Result<()> {
     on_site(&[OneInterface], Product::NetworkPair, |exercise, owner| {
         let new = exercise.scene.lab.nodes[1 - owner].name.clone();
         wait_for_forwarding(exercise, "direct")?;
@@ -108,7 +108,7 @@ fn a_drain_survives_the_reload_of_one_node_with_new_vips() -> Result<()> {
         exercise.command(owner, &["move", GROUP, &new, "--no-drain"])?;
         let vips = "[[group.vip]]\naddress = \"192.0.2.177/24\"\n[[group.vip]]\naddress = \"2001:db8::177/64\"";
         let before = append(exercise, 1 - owner, &format!("[[group]]\nname = \"a\"\n{vips}"))?;
-        let forwarding = reload_alone(exercise, 1 - owner)?;
+        let forwarding = restart_alone(exercise, 1 - owner)?;
         open.iter_mut().try_for_each(Connection::exchange)?;
         ensure!(forwarding == "direct", "{new} forwards by {forwarding}");
         fs::write(configuration(exercise, 1 - owner), before)?;
@@ -122,7 +122,7 @@ fn a_vip_that_only_one_node_has_renumbered_is_not_blamed_on_the_firewall() -> Re
         let file = configuration(exercise, 1 - owner);
         let before = fs::read_to_string(&file)?;
         fs::write(&file, before.replace(&VIP4.to_string(), "192.0.2.177").replace(&VIP6.to_string(), "2001:db8::177"))?;
-        ensure!(reload_alone(exercise, 1 - owner)? == "none");
+        ensure!(restart_alone(exercise, 1 - owner)? == "none");
         // This is longer than the warning's delay.
         sleep(Duration::from_secs(3));
         let problems = exercise.problems(1 - owner)?;

@@ -121,7 +121,7 @@ fn an_owner_that_is_cut_off_from_its_clients_is_not_overloaded() -> Result<()> {
     let pair = Balancers::with_haproxy_installed("cut-off")?;
     let pair = pair.form_on(["10.0.0.1", "10.0.0.2"], "--haproxy", SLOW_CHECK)?;
     let _idle = pair.connect("lb1")?;
-    // The owner keeps its lease over the backplane, and its group because the standby is no better off.
+    // The owner keeps its lease over the backplane, and its group because the standby is also cut off.
     let faults = pair.scene.lab.network_faults();
     faults.replace(|faults| NODES.iter().try_for_each(|node| faults.cut_off(node, &[CLIENT_NETWORK])))?;
     pair.await_status("cannot reach lb1")?;
