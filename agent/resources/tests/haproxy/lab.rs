@@ -233,9 +233,17 @@ impl Node {
         query(&self.socket, command)
     }
 
-    /// Returns the PID of the current worker.
+    /// Returns the PID of the current worker. A slow start continues after its operation has returned.
     pub fn worker(&self) -> u32 {
-        self.haproxy.worker().expect("HAProxy should be running")
+        let mut worker = None;
+        until(
+            || {
+                worker = self.haproxy.worker();
+                worker.is_some()
+            },
+            || format!("HAProxy is not running: {:?}", self.haproxy.health()),
+        );
+        worker.unwrap()
     }
 }
 
