@@ -406,3 +406,28 @@ fn an_agent_that_has_not_applied_its_log_gets_no_extension_from_a_partner_that_s
     let limit = bench.core.lease_limit().unwrap();
     assert!(limit.extended_until <= bench.now, "{limit:?}");
 }
+
+#[test]
+fn a_node_does_not_take_over_from_a_withdrawn_partner_until_its_heartbeat_thread_runs() {
+    use baton_protocol::pair::{Declaration, Stance, Terms};
+
+    let takes_over = |bench: &mut Bench| {
+        (0..5_000).any(|_| {
+            let mut commands = bench.pass_ms(1);
+            let sent = crate::time::HardwareInstant::from_nanos(bench.now);
+            bench.core.on_network_event(bench.now, NetworkEvent::TargetAnswered { sent, by_ping: false });
+            bench.core.on_network_event(bench.now, NetworkEvent::VipsAsked);
+            commands.extend(bench.settle());
+            pair_commands(&commands).iter().any(|command| matches!(command, PairCommand::TakeTieBreaker(..)))
+        })
+    };
+    let mut bench = bench_with(B, true);
+    let partner = bench.peer(A);
+    let (stance, terms) = (Stance::Withdrawn, Terms::default());
+    partner.declaration = Some(Declaration { stance, terms, may_extend: false, waives: false, is_current: true });
+    partner.limits_lease = true;
+    bench.view.stalls.current_since = Some(bench.now);
+    assert!(!takes_over(&mut bench));
+    bench.view.stalls.current_since = None;
+    assert!(takes_over(&mut bench));
+}

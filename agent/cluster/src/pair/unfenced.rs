@@ -77,7 +77,9 @@ impl TwoNode {
         self.delays_barrier = situation.is_alone && !can_renew && (status.partner_serves || !has_listened);
 
         let is_allowed = decision.may_take_over && (is_bound_by_limit(ctx, other) || self.contact.is_confirmed_off());
-        if is_allowed && !situation.is_alone && now(ctx) >= self.fence.retry_at() {
+        // Only the heartbeat thread renews a lease. A node that took over without it would keep its partner out.
+        let could_serve = ctx.view.stalls.current_since.is_none();
+        if is_allowed && could_serve && !situation.is_alone && now(ctx) >= self.fence.retry_at() {
             let may_be_behind = ctx.view.tie_breaker.alone.is_some();
             self.fence.skip_device(ctx.view.tie_breaker.other_incarnation, may_be_behind);
         }
