@@ -69,6 +69,11 @@ impl Core {
         self.context(self.now).quorum()
     }
 
+    /// Returns whether this member held a lease at the last step.
+    pub fn holds_lease(&self) -> bool {
+        self.context(self.now).holds_lease(self.settings.me)
+    }
+
     pub(crate) fn condition_table(&self) -> &Table {
         &self.conditions
     }

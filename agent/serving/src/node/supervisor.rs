@@ -7,7 +7,7 @@ use crate::configuration::active::ConfigStore;
 use baton_cluster::{
     core::Core,
     health::{Condition, catalog},
-    ids::GroupId,
+    ids::{GroupId, Role},
     placement::Ineligibility,
     time::Instant,
     timing::majority,
@@ -16,12 +16,16 @@ use baton_host::workers::{self, CHECK_INTERVAL, Supervision, Worker};
 use baton_node::Input;
 
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(600);
+/// After this many checks without a lease, a node has no clients that an abort could harm.
+const LEASELESS_CHECKS_MAX: u32 = 10;
 
 pub struct Supervisor {
     supervision: Supervision,
     node: NodeHandle,
     store: ConfigStore,
     due: Instant,
+    /// The number of consecutive checks at which this node had no lease.
+    leaseless_checks: u32,
     /// The number of each worker's failures, and the time of the last one.
     failures: BTreeMap<&'static str, (u32, Instant)>,
     published: Vec<Condition>,
@@ -34,6 +38,7 @@ impl Supervisor {
             node,
             store,
             due: Instant::default(),
+            leaseless_checks: 0,
             failures: BTreeMap::new(),
             published: Vec::new(),
         }
@@ -46,6 +51,8 @@ impl Supervisor {
         }
         self.due = now + CHECK_INTERVAL;
         self.supervision.check();
+        let is_leaseless = core.settings().role == Role::Node && !core.holds_lease();
+        self.leaseless_checks = if is_leaseless { self.leaseless_checks.saturating_add(1) } else { 0 };
         for worker in workers::ALL {
             if worker.failures() > self.failures.get(worker.name).map_or(0, |(count, _)| *count) {
                 self.failures.insert(worker.name, (worker.failures(), now));
@@ -60,7 +67,9 @@ impl Supervisor {
         let missed = workers::ALL.iter().find(|worker| worker.is_missed(|| self.owns_unannounced_group(core)))?;
         let quorum = core.quorum();
         let has_ended = !missed.is_hung();
-        (has_ended || can_be_spared(quorum.online, quorum.voters, &outlooks(core))).then_some(missed)
+        // The hung worker may be the reason, and only a restart then ends the outage.
+        let serves_nothing = self.leaseless_checks >= LEASELESS_CHECKS_MAX;
+        (has_ended || serves_nothing || can_be_spared(quorum.online, quorum.voters, &outlooks(core))).then_some(missed)
     }
 
     fn owns_unannounced_group(&self, core: &Core) -> bool {

@@ -188,7 +188,7 @@ declare! {
         caused_by: &[CausedBy::OnSameNode(&[&DISK_HUNG])],
         examples: &["the agent's worker … is hung"],
         manual: "Check the machine's disks and mounts. If they work, restart the agent. If serving needs the worker, \
-                 the agent aborts as soon as another node can take over.",
+                 the agent aborts as soon as another node can take over, or after 10 s without a lease.",
         ..Declaration::WARNING
     };
     METRICS_LISTENER = Declaration {
