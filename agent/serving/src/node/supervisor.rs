@@ -16,16 +16,13 @@ use baton_host::workers::{self, CHECK_INTERVAL, Supervision, Worker};
 use baton_node::Input;
 
 const FAILURE_SHOWN_FOR: Duration = Duration::from_secs(600);
-/// After this many checks without a lease, a node has no clients that an abort could harm.
-const LEASELESS_CHECKS_MAX: u32 = 10;
 
 pub struct Supervisor {
     supervision: Supervision,
     node: NodeHandle,
     store: ConfigStore,
     due: Instant,
-    /// The number of consecutive checks at which this node had no lease.
-    leaseless_checks: u32,
+    lease_loss: LeaseLoss,
     /// The number of each worker's failures, and the time of the last one.
     failures: BTreeMap<&'static str, (u32, Instant)>,
     published: Vec<Condition>,
@@ -38,7 +35,7 @@ impl Supervisor {
             node,
             store,
             due: Instant::default(),
-            leaseless_checks: 0,
+            lease_loss: LeaseLoss::default(),
             failures: BTreeMap::new(),
             published: Vec::new(),
         }
@@ -51,8 +48,7 @@ impl Supervisor {
         }
         self.due = now + CHECK_INTERVAL;
         self.supervision.check();
-        let is_leaseless = core.settings().role == Role::Node && !core.holds_lease();
-        self.leaseless_checks = if is_leaseless { self.leaseless_checks.saturating_add(1) } else { 0 };
+        self.lease_loss.observe(core.settings().role, core.holds_lease());
         for worker in workers::ALL {
             if worker.failures() > self.failures.get(worker.name).map_or(0, |(count, _)| *count) {
                 self.failures.insert(worker.name, (worker.failures(), now));
@@ -67,9 +63,8 @@ impl Supervisor {
         let missed = workers::ALL.iter().find(|worker| worker.is_missed(|| self.owns_unannounced_group(core)))?;
         let quorum = core.quorum();
         let has_ended = !missed.is_hung();
-        // The hung worker may be the reason, and only a restart then ends the outage.
-        let serves_nothing = self.leaseless_checks >= LEASELESS_CHECKS_MAX;
-        (has_ended || serves_nothing || can_be_spared(quorum.online, quorum.voters, &outlooks(core))).then_some(missed)
+        let is_spared = || self.lease_loss.is_lasting() || can_be_spared(quorum.online, quorum.voters, &outlooks(core));
+        (has_ended || is_spared()).then_some(missed)
     }
 
     fn owns_unannounced_group(&self, core: &Core) -> bool {
@@ -90,6 +85,23 @@ impl Supervisor {
         let node = core.settings().me.name().to_string();
         let text = format!("{state}; it is responsible for {purpose}");
         Some(problem.on_machine(&node, text).item(name).next(format!("See the agent log on {node}")))
+    }
+}
+
+/// Counts the consecutive checks at which a node had no lease. An arbiter needs none.
+#[derive(Clone, Copy, Debug, Default)]
+struct LeaseLoss(u32);
+
+impl LeaseLoss {
+    const LASTING_CHECKS: u32 = 10;
+
+    fn observe(&mut self, role: Role, holds_lease: bool) {
+        self.0 = if holds_lease || role == Role::Arbiter { 0 } else { self.0.saturating_add(1) };
+    }
+
+    /// Whether the node has no clients that an abort could harm. A hung worker may be the reason.
+    fn is_lasting(self) -> bool {
+        self.0 >= Self::LASTING_CHECKS
     }
 }
 
@@ -132,7 +144,20 @@ fn can_be_spared(online: usize, voters: usize, groups: &[Outlook]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Outlook::*, can_be_spared};
+    use super::{LeaseLoss, Outlook::*, Role, can_be_spared};
+
+    #[test]
+    fn only_a_lasting_loss_of_a_nodes_lease_ends_the_agent() {
+        let is_lasting = |role, leases: &[&[bool]]| {
+            let mut loss = LeaseLoss::default();
+            leases.concat().into_iter().for_each(|holds_lease| loss.observe(role, holds_lease));
+            loss.is_lasting()
+        };
+        assert!(is_lasting(Role::Node, &[&[true], &[false; 10]]));
+        assert!(!is_lasting(Role::Node, &[&[false; 9], &[true], &[false; 9]]));
+        assert!(!is_lasting(Role::Node, &[&[false; 99], &[true]]));
+        assert!(!is_lasting(Role::Arbiter, &[&[false; 99]]));
+    }
 
     #[test]
     fn a_hang_ends_the_agent_only_if_the_others_can_serve() {

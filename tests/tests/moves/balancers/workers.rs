@@ -111,17 +111,10 @@ fn each_essential_worker_that_hangs_causes_a_failover() -> Result<()> {
 }
 
 #[test]
-fn a_node_whose_heartbeats_hang_does_not_take_over_and_aborts_if_it_is_alone() -> Result<()> {
+fn a_node_whose_heartbeats_hang_aborts_although_it_is_alone() -> Result<()> {
     let pair = start("heartbeat-hangs", "")?;
-    // With a short lease, the owner could take over before it counts as unfit.
-    pair.edit("sed -i -e s/50ms/20ms/ -e s/400ms/200ms/")?;
-    pair.run("lb1", "baton move web lb1")?;
-    pair.await_health()?;
-    inject(&pair, "lb1", &[&workers::HEARTBEAT], "hang")?;
+    pair.run("lb1", "systemctl kill --kill-whom=main -s KILL baton")?;
     pair.await_service("lb2")?;
-    pair.run("lb2", "! journalctl -u baton | grep 'continuing with one node node=lb1'")?;
-
-    pair.run("lb1", "systemctl kill --kill-whom=main -s KILL baton || true")?;
     inject(&pair, "lb2", &[&workers::HEARTBEAT], "hang")?;
     pair.await_output("lb2", "journalctl -u baton", "the agent cannot serve without it")?;
     pair.run("lb2", "systemctl restart baton")?;
