@@ -342,6 +342,7 @@ impl World {
                 machine.stalled = false;
                 machine.paused = false;
                 machine.hung = false;
+                machine.heartbeats_hang = false;
                 machine.starts_fail = false;
                 machine.preempted = 0;
                 machine.promises_late = (0, 0);

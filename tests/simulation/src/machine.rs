@@ -36,6 +36,8 @@ pub struct Machine {
     pub paused: bool,
     /// The core thread hangs, but the heartbeat thread keeps running.
     pub hung: bool,
+    /// The heartbeat thread hangs, but the core thread keeps running.
+    pub heartbeats_hang: bool,
     /// A bitmask of the peers to which packets can be steered.
     pub steers: u16,
     pub client_link_up: bool,

@@ -260,6 +260,7 @@ pub fn machine(id: VoterId, role: Role, preempted: u64, random: &mut Random) -> 
         stalled: false,
         paused: false,
         hung: false,
+        heartbeats_hang: false,
         steers: 0,
         client_link_up: true,
         is_silent: false,

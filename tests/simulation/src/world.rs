@@ -303,8 +303,8 @@ impl World {
         if machine.agent.is_none() {
             return;
         }
-        let is_heartbeat = matches!(event, Event::HeartbeatTimer(..));
-        if machine.stalled || machine.paused || (machine.hung && !is_heartbeat) {
+        let hangs = if matches!(event, Event::HeartbeatTimer(..)) { machine.heartbeats_hang } else { machine.hung };
+        if machine.stalled || machine.paused || hangs {
             machine.defer(event);
             return;
         }

@@ -11,6 +11,7 @@ use baton_cluster::{
     message::Message,
     pair::{PairSettings, ThirdVote, TieBreakerView},
     schedule::rest_time,
+    stalls::Stalls,
     time::WallTime,
     view::{LogProgress, RaftView, View},
 };
@@ -89,6 +90,8 @@ impl Datapath for Simulated<'_, '_> {
         let host = self.0.borrow();
         let (machine, now) = (host.machine(), host.world.now);
         let Some(kernel) = &machine.kernel else { return View::default() };
+        let due = host.process.heartbeat_due;
+        let is_stalled = machine.heartbeats_hang && machine.local(now) > due + host.world.timing.interval_ns / 2;
         View {
             now: machine.local(now),
             clock_gain: machine.clock.gained(now, core.hold_ns()),
@@ -96,7 +99,7 @@ impl Datapath for Simulated<'_, '_> {
             peers: kernel.view(machine.local(now)),
             lease_end: kernel.reported_lease_end(),
             rest: kernel.control.rest,
-            stalls: kernel.control.stalls,
+            stalls: Stalls { current_since: is_stalled.then_some(due), ..kernel.control.stalls },
             delays: Delays {
                 known: None,
                 measured: host.process.meter.as_ref().map(Meter::result).unwrap_or_default(),

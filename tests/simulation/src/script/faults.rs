@@ -137,6 +137,12 @@ impl Script {
         self.world.machines[World::position(id)].hung = true;
     }
 
+    /// Stops an agent's heartbeat thread, but not its other threads.
+    pub fn hang_heartbeats(&mut self, id: VoterId) {
+        self.trace_fault(id, || "! heartbeat thread hangs".to_owned());
+        self.world.machines[World::position(id)].heartbeats_hang = true;
+    }
+
     /// Stops an agent's core thread for a while.
     pub fn hang_core_for(&mut self, id: VoterId, duration: u64) {
         self.world.hang(World::position(id), duration);

@@ -93,6 +93,7 @@ impl World {
         let (generation, incarnation) = (machine.generation, machine.disk.incarnation);
         machine.paused = false;
         machine.hung = false;
+        machine.heartbeats_hang = false;
         machine.agent_gone = false;
         let how = if adopting { ", adopts the gates" } else { "" };
         self.trace_line(Some(position), || format!("~ agent starts, incarnation {incarnation}{how}"));

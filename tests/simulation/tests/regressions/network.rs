@@ -87,6 +87,24 @@ fn wait_until_paired(script: &mut Script) -> Result<[VoterId; 2], Failure> {
 }
 
 #[test]
+fn an_owner_whose_heartbeat_thread_hangs_does_not_continue_alone() {
+    assert_passes(Cluster::NetworkPair, |script| {
+        let [owner, standby] = wait_until_paired(script)?;
+        // Without an extension, the owner outranks the standby only until it counts as unfit.
+        script.distract(&[Distraction::GatewayDown]);
+        script.hang_heartbeats(owner);
+        let length = 1 + script.below(3);
+        script.run_for_holds(length)?;
+        script.distract(&[]);
+        script.run_for_holds(16)?;
+        script.require("the owner is not alone", |s| s.member(owner).alone != Some(owner))?;
+        // The agent aborts once it has noticed the hang.
+        script.kill_agent(owner);
+        script.run_until("the standby serves", |s| s.member(standby).serves)
+    });
+}
+
+#[test]
 fn a_pair_without_fences_serves_soon_after_its_gateway_returns() {
     assert_passes(Cluster::NetworkPair, |script| {
         for _ in 0..4 {
