@@ -62,7 +62,7 @@ const SEEDS: &str = "25";
 
 pub fn execute() -> Result<()> {
     run(cargo_tool("fmt").args(["--all", "--check"])).context("the format check failed; run `cargo fmt --all`")?;
-    run(lint::with_clippy_arguments(&mut cargo("clippy")))?;
+    lint::clippy()?;
 
     let left_out = describe_left_out(&list_unit_tests()?, LEFT_OUT)?;
     let mut tests = unit_tests();

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::{
     bpf,
-    run::{cargo, cargo_low_priority, cargo_tool, root, run, spawn_background, target_dir},
+    run::{cargo, cargo_tool, root, run, target_dir},
     setup, site,
 };
 
@@ -55,14 +55,8 @@ fn format() -> Result<()> {
     run(lint.args(["--offline", "-q", "config/ansible/roles/baton"]).current_dir(root()))
 }
 
-/// Runs clippy at low priority. With its own directory, it does not block the cargo that runs the
-/// tests.
-fn clippy() -> Result<()> {
-    let mut clippy = cargo_low_priority("clippy");
-    spawn_background(with_clippy_arguments(&mut clippy), target_dir().join("clippy.log"))?.wait()
-}
-
-pub fn with_clippy_arguments(clippy: &mut Command) -> &mut Command {
+pub fn clippy() -> Result<()> {
+    let mut clippy = cargo("clippy");
     clippy.args(["--workspace", "--all-targets", "--target-dir"]).arg(target_dir().join("clippy"));
-    clippy.args(["--", "--deny", "warnings"])
+    run(clippy.args(["--", "--deny", "warnings"]))
 }

@@ -4,11 +4,10 @@
 use std::{
     env,
     ffi::{OsStr, OsString},
-    fs::File,
     io,
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    process::{Command, Stdio},
 };
 
 use anyhow::{Context, Result, bail};
@@ -81,36 +80,6 @@ pub fn run(command: &mut Command) -> Result<()> {
         bail!("{} failed ({status})", format_command(command));
     }
     Ok(())
-}
-
-/// A command that runs in the background. Its output is saved and printed when it exits.
-pub struct BackgroundJob {
-    child: Child,
-    output: PathBuf,
-    command_line: String,
-}
-
-/// Logs a command and starts it in the background.
-pub fn spawn_background(command: &mut Command, output: PathBuf) -> Result<BackgroundJob> {
-    log_command(command);
-    let command_line = format_command(command);
-    let file = File::create(&output).with_context(|| format!("cannot write {}", output.display()))?;
-    let child = command.stdin(Stdio::null()).stdout(file.try_clone()?).stderr(file).spawn();
-    Ok(BackgroundJob { child: child.with_context(|| format!("cannot run {command_line}"))?, output, command_line })
-}
-
-impl BackgroundJob {
-    /// Waits for the command to exit and prints its output.
-    pub fn wait(mut self) -> Result<()> {
-        let status = self.child.wait().with_context(|| format!("cannot wait for {}", self.command_line))?;
-        println!("\n{}:", self.command_line);
-        let printed = File::open(&self.output).and_then(|mut file| io::copy(&mut file, &mut io::stdout()));
-        printed.with_context(|| format!("cannot show {}", self.output.display()))?;
-        if !status.success() {
-            bail!("{} failed ({status})", self.command_line);
-        }
-        Ok(())
-    }
 }
 
 /// Logs a command and replaces this process with it.

@@ -49,7 +49,7 @@ pub fn build(revision: &str) -> Result<PathBuf> {
     for quick in ["opt-level=1", "lto=\"off\"", "debug=false"] {
         build.args(["--config", &format!("profile.dev.{quick}")]);
     }
-    crate::run::spawn_background(&mut build, agent.with_extension("log"))?.wait()?;
+    run(&mut build)?;
     // The next revision replaces the binary in the shared directory.
     std::fs::rename(work_dir().join("built/debug/baton"), &agent).context("cannot keep the earlier agent")?;
     Ok(agent)

@@ -9,11 +9,10 @@ use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
     process::Command,
-    thread,
     time::Instant,
 };
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 
 pub use self::shards::Shard;
@@ -170,11 +169,9 @@ fn run_shard(shard: Shard, all: &[TestId], results: &mut Results) -> Result<()> 
     let own = select(all, |test| Shard::of(test) == shard);
     match shard {
         Shard::Default => {
-            // The lints only need CPU time, so they run at low priority beside the tests.
-            let lints = thread::spawn(lint_beside_labs);
-            let ran = results.run(&own, &[]);
-            results.step(lints.join().map_err(|_panic| anyhow!("the lints panicked"))?);
-            ran
+            // Beside the tests, the lints would stall the labs.
+            results.step(lint::run_all());
+            results.run(&own, &[])
         }
         Shard::Cluster | Shard::Services | Shard::Sites | Shard::GuestSites | Shard::Guests => results.run(&own, &[]),
         Shard::Chaos => {
@@ -191,14 +188,6 @@ fn run_shard(shard: Shard, all: &[TestId], results: &mut Results) -> Result<()> 
         }
         Shard::Upgrades => versions::RELEASED.iter().try_for_each(|revision| run_upgrade(revision, all, results)),
     }
-}
-
-/// Shares the lock of the labs (tests/src/lock.rs), so that a scenario that is repeated after a stall waits for the lints.
-fn lint_beside_labs() -> Result<()> {
-    let path = std::env::temp_dir().join("baton-lab.lock");
-    let lock = std::fs::File::create(&path).with_context(|| format!("cannot open {}", path.display()))?;
-    lock.lock_shared().with_context(|| format!("cannot lock {}", path.display()))?;
-    lint::run_all()
 }
 
 fn run_upgrade(revision: &str, all: &[TestId], results: &mut Results) -> Result<()> {
