@@ -36,7 +36,9 @@ backend b
 
 pub fn certificate() -> String {
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=lab -keyout - -out -";
-    String::from_utf8(std::process::Command::new("openssl").args(request.split(' ')).output().unwrap().stdout).unwrap()
+    let generate = || std::process::Command::new("openssl").args(request.split(' ')).output().unwrap().stdout;
+    // The lab would take these letters for its placeholder, and about one certificate in 400 has them.
+    std::iter::repeat_with(|| String::from_utf8(generate()).unwrap()).find(|pem| !pem.contains("DIR")).unwrap()
 }
 
 impl Lab {
