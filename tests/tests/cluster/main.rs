@@ -77,6 +77,8 @@ const STEADY_WINDOW: u64 = 50 * MILLISECOND;
 /// How long to wait when showing that nothing happens. Any automatic action would take far less
 /// time.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
+/// Beside other labs, an agent can take longer to start than the default timeout allows.
+const PATIENT_RESTART: &[&str] = &["restart", "--within", "60s"];
 
 /// Returns agents whose lease outlasts the stalls of a busy machine. With a shorter lease, a
 /// stalled CPU would cause a legitimate failover, and most tests assert exactly what moves.

@@ -41,7 +41,9 @@ pub(super) fn assert_hitless(
 /// Reloads these agents and checks that clients are not affected.
 pub(super) fn reload_agents(scene: &mut Scene, machines: &[Machine]) -> Result<()> {
     for machine in machines {
-        assert_hitless(scene, "a restart", |scene| Baton::command(&scene.lab, machine, &["restart"]).map(drop))?;
+        assert_hitless(scene, "a restart", |scene| {
+            Baton::command(&scene.lab, machine, crate::PATIENT_RESTART).map(drop)
+        })?;
     }
     Ok(())
 }

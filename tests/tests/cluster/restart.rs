@@ -65,7 +65,7 @@ pub(super) fn assert_hitless_restart(
 pub(super) fn reload_in_place(machine: &Machine) -> impl FnOnce(&mut Scene) -> Result<()> + use<> {
     let machine = machine.clone();
     move |scene| {
-        let done = Baton::command(&scene.lab, &machine, &["restart"]);
+        let done = Baton::command(&scene.lab, &machine, crate::PATIENT_RESTART);
         done.with_context(|| format!("the members' logs:\n{}", scene.system.logs())).map(drop)
     }
 }
