@@ -291,9 +291,7 @@ impl HeartbeatLoop {
         if clock::suspended_time().saturating_sub(self.config.suspended_ns) > SUSPEND_THRESHOLD {
             self.shared.suspended.store(true, Relaxed);
         }
-        let limit = self.shared.lease_limit().map_or(Nanos::MAX, |limit| {
-            limit.until(self.tables.lease_basis(limit.partner), self.tables.peer_view(limit.partner).is_alone)
-        });
+        let limit = self.shared.renews_until(&self.tables);
         if now < limit && !self.shared.suspended.load(Relaxed) {
             self.tables.renew_alone(now, limit);
         }

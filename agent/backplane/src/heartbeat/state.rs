@@ -6,6 +6,7 @@ use std::sync::atomic::{
 };
 
 use super::{clock_gain, sleep::Alarm};
+use baton_kernel::Tables;
 use baton_protocol::{
     adaptation::Measurement,
     pair::{Declaration, LeaseLimit},
@@ -136,6 +137,13 @@ impl HeartbeatState {
         let values =
             [partner.0.into(), allowance, extended_since, extended_until, is_alone.into(), declaration.encode().into()];
         self.limit.iter().zip(values).rev().for_each(|(field, value)| field.store(value, Release));
+    }
+
+    /// Returns until when the [`LeaseLimit`] lets this node renew its lease.
+    pub fn renews_until(&self, tables: &Tables) -> Nanos {
+        self.lease_limit().map_or(Nanos::MAX, |limit| {
+            limit.until(tables.lease_basis(limit.partner), tables.peer_view(limit.partner).is_alone)
+        })
     }
 
     pub fn lease_limit(&self) -> Option<LeaseLimit> {

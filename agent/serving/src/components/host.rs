@@ -22,6 +22,7 @@ use crate::{
     requests::{resource_requests::ResourceRequests, run_queries::RunQueries},
     service_watch::ServiceWatch,
 };
+use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
     ids::{GroupId, MILLISECOND, Nanos},
     service::Service,
@@ -119,14 +120,23 @@ pub fn spawn(
     };
     let (queue, updates) = mpsc::channel(UPDATES_MAX);
     let (news, wakes) = watch::channel(());
-    let host =
-        Host { components: Components::new(sources), runs: Arc::default(), listener: None, node, recorder, drains };
+    let heartbeats = Arc::clone(&sources.heartbeats);
+    let host = Host {
+        heartbeats,
+        components: Components::new(sources),
+        runs: Arc::default(),
+        listener: None,
+        node,
+        recorder,
+        drains,
+    };
     workers::COMPONENTS
         .spawn_once(move || workers::block_on(&runtime, host.run(updates, wakes, subscribers, timer)))?;
     Ok(Updates { queue, news })
 }
 
 struct Host {
+    heartbeats: Arc<HeartbeatState>,
     components: Components,
     runs: Arc<BTreeMap<GroupId, GroupRun>>,
     listener: Option<NeighborListener>,
@@ -224,7 +234,12 @@ impl Host {
             Event::Run(group, run) => drop(Arc::make_mut(&mut self.runs).insert(group.clone(), run.clone())),
             Event::ConfigChanged => {
                 Arc::make_mut(&mut self.runs).retain(|group, _| snapshot.config().shared.groups.contains_key(group));
-                let listener = NeighborListener::start(&snapshot.active, tables(), self.node.clone());
+                let listener = NeighborListener::start(
+                    &snapshot.active,
+                    tables(),
+                    Arc::clone(&self.heartbeats),
+                    self.node.clone(),
+                );
                 self.listener = listener.inspect_err(|error| warn!(%error, "cannot watch for VIP conflicts")).ok();
             }
             _ => {}

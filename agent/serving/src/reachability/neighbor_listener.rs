@@ -25,6 +25,7 @@ use self::{
     predecessors::Predecessors,
 };
 use crate::{components::Event, configuration::active::ActiveConfig, node::NodeHandle};
+use baton_backplane::heartbeat::HeartbeatState;
 use baton_cluster::{
     command::GateRole,
     ids::{Epoch, GroupId, MILLISECOND, Nanos},
@@ -71,7 +72,12 @@ pub struct NeighborListener {
 impl NeighborListener {
     /// Starts the thread for this node's VIPs. An interface that is missing or has no MAC address is skipped
     /// with a warning.
-    pub fn start(active: &ActiveConfig, tables: Arc<Tables>, node: NodeHandle) -> io::Result<Self> {
+    pub fn start(
+        active: &ActiveConfig,
+        tables: Arc<Tables>,
+        heartbeats: Arc<HeartbeatState>,
+        node: NodeHandle,
+    ) -> io::Result<Self> {
         let locations = locate_vips(active);
         let stop = Arc::new(Wakeup::new()?);
         let stopped = Arc::clone(&stop);
@@ -80,6 +86,7 @@ impl NeighborListener {
             Worker {
                 locations: locations.clone(),
                 tables: Arc::clone(&tables),
+                heartbeats: Arc::clone(&heartbeats),
                 node: node.clone(),
                 interfaces,
                 conflicts: HashMap::new(),
@@ -117,6 +124,7 @@ struct Conflict {
 struct Worker {
     locations: HashMap<IpAddr, VipLocation>,
     tables: Arc<Tables>,
+    heartbeats: Arc<HeartbeatState>,
     node: NodeHandle,
     interfaces: Vec<ClientInterface>,
     conflicts: HashMap<IpAddr, Conflict>,
@@ -223,7 +231,8 @@ impl Worker {
             conflict.pending_defense = None;
             let gate = self.locations.get(address).map(|location| self.tables.gates().state(location.slot));
             let serves = matches!(gate, Some((epoch, GateRole::Owner { .. })) if epoch == conflict.epoch);
-            if !serves || self.tables.lease_end() <= now {
+            // A node that gives way to its partner still has the rest of a lease, but must attract no clients.
+            if !serves || self.tables.lease_end().min(self.heartbeats.renews_until(&self.tables)) <= now {
                 continue;
             }
             conflict.defended = Some(now);
