@@ -36,6 +36,10 @@ impl Scene {
     /// just then, [`crate::stall::repeat_if_stalled`] repeats the scenario.
     pub fn ensure_no_probe_lost(&self, what: &str, from: Nanos, to: Nanos) -> Result<()> {
         for probe in [Some(&self.probe), self.probe6.as_ref()].into_iter().flatten() {
+            if probe.report(from, to).lost > 0 {
+                // The last responses may still be in flight.
+                crate::realtime::sleep_until(to + PROBE_PATIENCE_NS);
+            }
             let report = probe.report(from, to);
             let Some(lost_at) = report.first_lost_at else { continue };
             let limit_ns = self.harmless_stall_ns().min(PROBE_PATIENCE_NS);

@@ -19,7 +19,7 @@ const OTHER: &str = "[[group]]\nstickiness = 77\n";
 /// Edits the configuration of one machine and reloads its agent.
 fn edit_and_reload(scene: &Scene, machine: &Machine, before: &str, now: &str) -> Result<()> {
     Baton::edit_one(&scene.lab, machine, before, now)?;
-    Baton::command(&scene.lab, machine, &["restart"]).map(drop)
+    Baton::command(&scene.lab, machine, crate::PATIENT_RESTART).map(drop)
 }
 
 #[test]

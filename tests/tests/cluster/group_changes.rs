@@ -115,7 +115,7 @@ fn a_vip_that_changes_its_group_is_never_served_twice() -> Result<()> {
     Baton::edit(&scene.lab, |_, text| text.replacen(MOVING_VIP, "", 1) + MOVING_VIP)?;
     let restart = |node: usize| {
         let machine = &scene.lab.nodes[node];
-        Baton::command(&scene.lab, machine, &["restart"]).map(drop)
+        Baton::command(&scene.lab, machine, crate::PATIENT_RESTART).map(drop)
     };
     // The VIP's new owner has the new configuration, and its old owner still has the old one.
     restart(1)?;

@@ -64,7 +64,9 @@ fn vips_and_groups_are_added_removed_and_added_again() -> Result<()> {
         apply(&mut scene, owner, |text| text.to_owned() + ADDED_VIP_AND_GROUP)?;
         observers.await_owners("the new VIPs to be served", |owners| owners[0] == owner)?;
         let machine = scene.lab.nodes[owner].clone();
-        assert_hitless(&mut scene, "a restart", |scene| Baton::command(&scene.lab, &machine, &["restart"]).map(drop))?;
+        assert_hitless(&mut scene, "a restart", |scene| {
+            Baton::command(&scene.lab, &machine, crate::PATIENT_RESTART).map(drop)
+        })?;
         scene.system.kill(owner)?;
         observers.await_owners("the new VIPs to fail over", |owners| owners == [1 - owner; 2])?;
         observers.assert_single_owners(&scene.lab)

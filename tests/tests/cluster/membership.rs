@@ -15,7 +15,7 @@ use baton_lab::{
 };
 use serde_json::Value;
 
-use super::{MILLISECOND, TIMEOUT, default_agents, fail_over, restart::IN_FLIGHT_TIME, scene};
+use super::{MILLISECOND, TIMEOUT, default_agents, fail_over, scene};
 
 /// The lease of the lab's agents before and after the change.
 const LEASES: [&str; 2] = ["lease = \"1000ms\"", "lease = \"600ms\""];
@@ -33,9 +33,7 @@ pub(super) fn assert_hitless(
 ) -> Result<()> {
     let from = clock::now();
     change(scene).with_context(|| format!("{what}; the members' logs:\n{}", scene.system.logs()))?;
-    thread::sleep(IN_FLIGHT_TIME);
-    let to = clock::now() - u64::try_from(IN_FLIGHT_TIME.as_nanos())?;
-    scene.ensure_no_probe_lost(what, from, to).with_context(|| scene.system.logs())
+    scene.ensure_no_probe_lost(what, from, clock::now()).with_context(|| scene.system.logs())
 }
 
 /// Reloads these agents and checks that clients are not affected.

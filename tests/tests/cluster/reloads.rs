@@ -46,7 +46,9 @@ fn a_metrics_port_that_is_in_use_is_reported_and_opened_later() -> Result<()> {
         Baton::command(&scene.lab, &node, &["restart"])?;
         let taken = node.ns.run(|| TcpListener::bind("127.0.0.1:9420"))??;
         Baton::edit_one(&scene.lab, &node, "127.0.0.1:9421", "127.0.0.1:9420")?;
-        assert_hitless(&mut scene, "the reload", |scene| Baton::command(&scene.lab, &node, &["restart"]).map(drop))?;
+        assert_hitless(&mut scene, "the reload", |scene| {
+            Baton::command(&scene.lab, &node, crate::PATIENT_RESTART).map(drop)
+        })?;
         wait_for_warning(&scene, &node, "cannot serve metrics on 127.0.0.1:9420")?;
         drop(taken);
         wait::until(TIMEOUT, "the metrics", || Ok(Scrape::of(&node).is_ok()))

@@ -29,9 +29,6 @@ use rustix::{
 
 use super::{MILLISECOND, STEADY_WINDOW, TIMEOUT, default_agents, scene, short_lease_agents};
 
-/// The time during which the latest responses may still be in flight.
-pub(super) const IN_FLIGHT_TIME: Duration = Duration::from_millis(30);
-
 fn dual_stack_scene(name: &str) -> Result<Scene> {
     Scene::builder(Spec::standard(name))?.dual_stack().start(Box::new(default_agents()))
 }
@@ -52,9 +49,7 @@ pub(super) fn assert_hitless_restart(
     let from = clock::now();
     restart(scene)?;
     ensure!(incarnation(scene, machine)? == before + 1, "the incarnation did not increase by one");
-    thread::sleep(IN_FLIGHT_TIME);
-    let to = clock::now() - u64::try_from(IN_FLIGHT_TIME.as_nanos())?;
-    scene.ensure_no_probe_lost("the restart", from, to).with_context(|| scene.system.logs())?;
+    scene.ensure_no_probe_lost("the restart", from, clock::now()).with_context(|| scene.system.logs())?;
     ensure!(
         scene.wait_until_steady(TIMEOUT)? == owner && scene.system.failover_count(&scene.lab)? == epoch,
         "the owner changed"
