@@ -8,7 +8,6 @@ use std::{
     process::Command,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
     thread,
-    time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
