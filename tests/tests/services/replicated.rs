@@ -48,7 +48,7 @@ fn operate(site: &DatabaseSite, action: &str, options: &str) -> Result<String> {
         Engine::MariaDb => "mariadb",
         Engine::Redis => "redis",
     };
-    site.run(0, &format!("baton resource {action} {GROUP} {name} --timeout 2m {options}"))
+    site.run(0, &format!("baton resource {action} {GROUP} {name} --timeout 5m {options}"))
 }
 
 /// Applies a `sed` script to the configuration of all members.
