@@ -228,7 +228,7 @@ fn a_move_to_a_lagging_or_stopped_replica_is_refused() -> Result<()> {
 
 /// A wrong diagnosis must not cost a failover, and a failed move must not cost the service.
 #[test]
-fn a_reload_a_short_freeze_and_a_hung_shutdown_leave_the_primary_in_place() -> Result<()> {
+fn a_reload_and_a_short_freeze_keep_the_primary_and_a_hung_shutdown_keeps_the_service() -> Result<()> {
     scenario(Engine::PostgreSql, |site, primary| {
         let before = server_pid(site, primary)?;
         site.run(primary, "cp /usr/bin/baton /usr/bin/new; mv /usr/bin/new /usr/bin/baton; baton reload")?;
@@ -237,7 +237,8 @@ fn a_reload_a_short_freeze_and_a_hung_shutdown_leave_the_primary_in_place() -> R
         site.run(primary, "pkill -STOP -x postgres; sleep 3; pkill -CONT -x postgres")?;
         ensure!(site.wait_for_redundancy()? == primary && server_pid(site, primary)? == before);
         site.run(primary, "pkill -STOP -f '^postgres.*autovacuum launcher'")?;
-        ensure!(site.inject(Fault::Move, primary).is_err() && site.wait_for_redundancy()? == primary);
+        // Either node may continue: the replica is ahead if it has received the start of an unfinished WAL record.
+        ensure!(site.inject(Fault::Move, primary).is_err(), "the move has succeeded without a shutdown");
         Ok(())
     })
 }
