@@ -119,10 +119,14 @@ impl StallMeter {
     }
 
     /// Attributes a failure to the test machine, if that stalled for longer than `limit_ns` within
-    /// the window.
+    /// the window. Stalls count together if they fill more than half of twice that time.
     pub fn explain<T>(&self, (from, to): (Nanos, Nanos), limit_ns: Nanos, result: Result<T>) -> Result<T> {
-        let stall_ns = self.worst(from, to);
-        result.map_err(|error| if stall_ns > limit_ns { error.context(Stalled { stall_ns, limit_ns }) } else { error })
+        result.map_err(|error| {
+            let stalls = self.within(from, to);
+            let bursts = stalls.iter().map(|stall| self.total(stall.end.saturating_sub(2 * limit_ns), stall.end));
+            let stall_ns = bursts.fold(self.worst(from, to), Nanos::max);
+            if stall_ns > limit_ns { error.context(Stalled { stall_ns, limit_ns }) } else { error }
+        })
     }
 
     /// Discards the stalls that ended before an instant, to free space for later ones.
@@ -190,6 +194,17 @@ mod tests {
         assert_eq!(run(1, (1_400, 2_000), LIMIT_NS), (false, 1), "the stall was over");
         assert_eq!(run(1, (1_200, 2_000), 2 * LIMIT_NS), (false, 1), "the stall was too short");
         assert_eq!(run(0, (1_200, 2_000), LIMIT_NS), (true, 1));
+    }
+
+    #[test]
+    fn short_stalls_explain_a_failure_only_if_they_follow_each_other_closely() {
+        let is_explained = |stalls: [(Nanos, Nanos); 2]| {
+            let meter = stalled_meter();
+            meter.shared.late.lock().unwrap().extend(stalls);
+            meter.explain::<()>((170, 230), 30, Err(anyhow!("lost probes"))).unwrap_err().is::<Stalled>()
+        };
+        assert!(is_explained([(155, 177), (189, 218)]));
+        assert!(!is_explained([(135, 157), (189, 218)]));
     }
 
     #[test]
