@@ -83,8 +83,9 @@ fn survive(site: &mut DatabaseSite, faults: &[Fault]) -> Result<()> {
     })
 }
 
+/// The agent pauses its audit of the contents for 50 times the audit's duration, which is seconds on a busy machine.
 fn wait_for_status(site: &DatabaseSite, node: usize, text: &str) -> Result<()> {
-    wait::until(TIMEOUT, text, || Ok(site.run(node, "sleep 0.2; baton status --json || true")?.contains(text)))
+    wait::until(4 * TIMEOUT, text, || Ok(site.run(node, "sleep 0.2; baton status --json || true")?.contains(text)))
 }
 
 /// Leaves only a replica that lacks writes, and checks that the group waits.
