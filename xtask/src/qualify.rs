@@ -1,7 +1,7 @@
 //! `qualify`: runs everything that a release must pass. Each result is recorded with the content of the product,
 //! so the run can continue after an interruption, on another machine, or after a change of the manual or the tests.
 
-use std::{collections::BTreeMap, env, fs, process::Command, time::Instant};
+use std::{collections::BTreeMap, env, fs, path::Path, process::Command, time::Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::ValueEnum as _;
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     package::VERSION,
     run::{output, root, run},
-    test::Shard,
+    test::{Shard, take_failures},
 };
 
 const RECORD: &str = "xtask/qualification.json";
@@ -42,7 +42,7 @@ struct Part {
 }
 
 /// The last result of a part.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Outcome {
     /// The digest of the part's files.
     content: String,
@@ -52,6 +52,9 @@ struct Outcome {
     /// Why earlier attempts on this content have failed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     causes: Vec<String>,
+    /// The only failures of the whole part. If it has passed, each of them has passed in a later attempt.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    failed_tests: Vec<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,16 +118,19 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
         |part: &&Part| !arguments.status && (arguments.parts.is_empty() || arguments.parts.contains(&part.name));
     for part in parts.iter().filter(is_wanted) {
         let (before, commit, last) = (content(part)?, commit()?, record.get(&part.name));
-        let mut causes = last.filter(|last| last.content == before).map(|last| last.causes.clone()).unwrap_or_default();
+        let earlier = last.filter(|last| last.content == before);
+        let (mut causes, failed_tests) =
+            earlier.map(|last| (last.causes.clone(), last.failed_tests.clone())).unwrap_or_default();
         match (State::of(last, &before, &commit), &arguments.cause) {
             (State::Passed, _) | (State::Failed, None) => continue,
             (State::Failed, Some(cause)) => causes.push(cause.clone()),
             (State::Missing, _) => {}
         }
         let began = Instant::now();
-        let passed = run(Command::new(&xtask).args(part.command.split(' '))).is_ok();
+        let (passed, failed_tests) = attempt(&xtask, part, failed_tests)?;
         ensure!(content(part)? == before, "the product has changed while `{}` ran; run it again", part.name);
-        let outcome = Outcome { content: before, commit, passed, seconds: began.elapsed().as_secs(), causes };
+        let seconds = began.elapsed().as_secs();
+        let outcome = Outcome { content: before, commit, passed, seconds, causes, failed_tests };
         record.insert(part.name.clone(), outcome);
         fs::write(&file, serde_json::to_string_pretty(&record)? + "\n")?;
     }
@@ -140,6 +146,19 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     })
 }
 
+/// Runs the tests that have failed, or else the whole part. Returns [`Outcome::passed`] and [`Outcome::failed_tests`].
+fn attempt(xtask: &Path, part: &Part, failed_tests: Vec<String>) -> Result<(bool, Vec<String>)> {
+    if !failed_tests.is_empty() {
+        let passed = failed_tests.iter().all(|name| run(Command::new(xtask).args(["test", name])).is_ok());
+        // After a second failure, or if a test has been renamed, the next attempt runs the whole part.
+        return Ok((passed, if passed { failed_tests } else { Vec::new() }));
+    }
+    // Those of an earlier run say nothing about this one.
+    take_failures()?;
+    let passed = run(Command::new(xtask).args(part.command.split(' '))).is_ok();
+    Ok((passed, take_failures()?))
+}
+
 /// Prints the state of each part, and returns those that have not passed.
 fn report<'a>(parts: &'a [Part], record: &BTreeMap<String, Outcome>) -> Result<Vec<&'a str>> {
     let mut left = Vec::new();
@@ -147,6 +166,9 @@ fn report<'a>(parts: &'a [Part], record: &BTreeMap<String, Outcome>) -> Result<V
         let last = record.get(&part.name);
         let state = State::of(last, &content(part)?, &commit()?);
         let text = match (state, last) {
+            (State::Passed, Some(last)) if !last.failed_tests.is_empty() => {
+                format!("passed, after a repetition of {} on {}", last.failed_tests.join(", "), last.commit)
+            }
             (State::Passed, Some(last)) => format!("passed on {} in {} s", last.commit, last.seconds),
             (State::Failed, _) => "failed; commit a fix, or name the part and give `--cause`".to_owned(),
             (_, Some(last)) => format!("missing; its last result is from {}", last.commit),
@@ -163,7 +185,7 @@ mod tests {
     use super::*;
 
     fn state(passed: bool, content: &str, commit: &str) -> State {
-        let outcome = Outcome { content: "a".into(), commit: "1".into(), passed, seconds: 0, causes: Vec::new() };
+        let outcome = Outcome { content: "a".into(), commit: "1".into(), passed, ..Outcome::default() };
         State::of(Some(&outcome), content, commit)
     }
 

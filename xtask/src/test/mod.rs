@@ -15,8 +15,8 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 
-pub use self::shards::Shard;
 use self::{nextest::TestId, results::Results};
+pub use self::{results::take_failures, shards::Shard};
 use crate::{
     lint,
     run::{cargo, first_line, root, run},
@@ -98,6 +98,7 @@ pub fn execute(arguments: &Arguments) -> Result<()> {
     if !others.is_empty() {
         println!("\nRun the other shards with `cargo xtask test --shard {}`.", others.join(","));
     }
+    results.save_failures()?;
     results.finish()
 }
 

@@ -12,6 +12,8 @@ use crate::run::target_dir;
 
 /// What the lab prints when it repeats a scenario after a measured stall (tests/src/stall.rs).
 const REPEATED: &str = "REPEATED: ";
+/// The file beside the logs that names the failed tests of the last run of shards.
+const FAILURES: &str = "failures.txt";
 /// The number of slowest tests that the summary lists.
 const SLOWEST_COUNT: usize = 15;
 /// The number of characters of a failure's reason that the summary shows.
@@ -24,6 +26,8 @@ pub struct Results {
     /// The errors of steps other than tests.
     errors: Vec<String>,
     phases: Vec<(String, Duration)>,
+    /// Whether a test has run with variables or a suffix, so that its name does not repeat it.
+    has_variants: bool,
 }
 
 impl Results {
@@ -34,6 +38,7 @@ impl Results {
 
     /// Like [`Results::run`], with a suffix that distinguishes this run of the tests from others.
     pub fn run_as(&mut self, suffix: &str, tests: &[TestId], environment: Environment<'_>) -> Result<()> {
+        self.has_variants |= !suffix.is_empty() || !environment.is_empty();
         for mut run in nextest::run_tests(tests, environment)? {
             run.id.test.push_str(suffix);
             keep_log(&run)?;
@@ -50,6 +55,22 @@ impl Results {
     /// Records the end of a phase of the run.
     pub fn took(&mut self, phase: &str, began: Instant) {
         self.phases.push((phase.to_owned(), began.elapsed()));
+    }
+
+    /// Returns the failed tests, if running them by name would complete this run.
+    fn repeatable_failures(&self) -> Vec<String> {
+        let failed = Vec::from_iter(self.runs.iter().filter(|run| run.verdict != Verdict::Passed));
+        if self.has_variants || !self.errors.is_empty() || failed.iter().any(|run| run.verdict != Verdict::Failed) {
+            return Vec::new();
+        }
+        failed.iter().map(|run| run.id.name()).collect()
+    }
+
+    /// Leaves the repeatable failures for [`take_failures`].
+    pub fn save_failures(&self) -> Result<()> {
+        fs::create_dir_all(logs())
+            .and_then(|()| fs::write(logs().join(FAILURES), self.repeatable_failures().join("\n")))
+            .with_context(|| format!("cannot write to {}", logs().display()))
     }
 
     /// Prints the summary, with the failures last, and fails if there are any.
@@ -78,6 +99,14 @@ impl Results {
         ensure!(self.errors.is_empty(), "{}", self.errors.join("\n"));
         Ok(())
     }
+}
+
+/// Returns and forgets the tests that the last run of shards still needs. Without any, all of it counts as needed.
+pub fn take_failures() -> Result<Vec<String>> {
+    let file = logs().join(FAILURES);
+    let Ok(names) = fs::read_to_string(&file) else { return Ok(Vec::new()) };
+    fs::remove_file(&file).with_context(|| format!("cannot remove {}", file.display()))?;
+    Ok(names.lines().map(str::to_owned).collect())
 }
 
 fn logs() -> std::path::PathBuf {
@@ -116,6 +145,25 @@ mod tests {
         let output = format!("Error: {}\n\nCaused by:\n    no such thread\n", "a log line\n".repeat(100));
         let reason = reason(&TestRun { id, verdict: Verdict::Failed, seconds: 0.0, output });
         assert!(reason.starts_with("Error: a log") && reason.ends_with("caused by: no such thread"), "{reason}");
+    }
+
+    #[test]
+    fn only_ordinary_failures_of_tests_can_be_repeated_alone() {
+        let results = |verdicts: &[Verdict]| {
+            let id = |verdict| TestId { binary: "baton-lab::moves".to_owned(), test: format!("{verdict:?}") };
+            let run = |&verdict| TestRun { id: id(verdict), verdict, seconds: 0.0, output: String::new() };
+            Results { runs: verdicts.iter().map(run).collect(), ..Results::default() }
+        };
+        let ordinary = || results(&[Verdict::Passed, Verdict::Failed]);
+        assert_eq!(ordinary().repeatable_failures(), ["moves::Failed"]);
+        for whole in [
+            results(&[Verdict::Failed, Verdict::Violation]),
+            results(&[Verdict::Failed, Verdict::NotRun]),
+            Results { errors: vec!["clippy failed".to_owned()], ..ordinary() },
+            Results { has_variants: true, ..ordinary() },
+        ] {
+            assert!(whole.repeatable_failures().is_empty(), "{whole:?}");
+        }
     }
 
     #[test]
