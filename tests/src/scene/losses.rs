@@ -44,19 +44,9 @@ impl Scene {
             let Some(lost_at) = report.first_lost_at else { continue };
             let limit_ns = self.harmless_stall_ns().min(PROBE_PATIENCE_NS);
             let window = (lost_at.saturating_sub(limit_ns), lost_at + limit_ns);
-            let noticed = anyhow!("a client noticed {what}: {report:?}\n{}", self.describe_stalls_around(lost_at));
-            return self.stall.explain(window, limit_ns, Err(noticed));
+            return self.stall.explain(window, limit_ns, Err(anyhow!("a client noticed {what}: {report:?}")));
         }
         Ok(())
-    }
-
-    /// Lists the stalls of the test machine that may have contributed to a loss.
-    fn describe_stalls_around(&self, lost_at: Nanos) -> String {
-        let mut stalls = self.stall.within(lost_at.saturating_sub(PROBE_PATIENCE_NS), lost_at + PROBE_PATIENCE_NS);
-        stalls.retain(|stall| stall.end - stall.start >= MILLISECOND);
-        let relative = |at: Nanos| at.wrapping_sub(lost_at).cast_signed() / MILLISECOND.cast_signed();
-        let stalls = Vec::from_iter(stalls.iter().map(|stall| relative(stall.start)..relative(stall.end)));
-        format!("stalls of the test machine, in ms from the first loss: {stalls:?}")
     }
 
     /// Reads the kernel counters of the client and the nodes.
