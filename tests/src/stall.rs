@@ -107,24 +107,40 @@ impl StallMeter {
         stalls
     }
 
+    /// Returns the disjoint parts of the window in which at least one CPU was stalled, in order.
+    fn merged(&self, from: Nanos, to: Nanos) -> Vec<Range<Nanos>> {
+        let mut merged: Vec<Range<Nanos>> = Vec::new();
+        for stall in self.within(from, to) {
+            match merged.last_mut() {
+                Some(last) if stall.start <= last.end => last.end = last.end.max(stall.end),
+                _ => merged.push(stall),
+            }
+        }
+        merged
+    }
+
     /// Returns for how much of the window at least one CPU was stalled.
     pub fn total(&self, from: Nanos, to: Nanos) -> Nanos {
-        let mut total = 0;
-        let mut counted_until = from;
-        for stall in self.within(from, to) {
-            total += stall.end.saturating_sub(stall.start.max(counted_until));
-            counted_until = counted_until.max(stall.end);
+        self.merged(from, to).iter().map(|stall| stall.end - stall.start).sum()
+    }
+
+    /// Returns the greatest total of any period of `length_ns` that ends within the window.
+    fn worst_burst(&self, from: Nanos, to: Nanos, length_ns: Nanos) -> Nanos {
+        let stalls = self.merged(from.saturating_sub(length_ns), to);
+        let mut worst = 0;
+        for (index, last) in stalls.iter().enumerate().filter(|(_, last)| last.end > from) {
+            let start = last.end.saturating_sub(length_ns);
+            let burst = stalls[..=index].iter().rev().take_while(|stall| stall.end > start);
+            worst = worst.max(burst.map(|stall| stall.end - stall.start.max(start)).sum());
         }
-        total
+        worst
     }
 
     /// Attributes a failure to the test machine, if that stalled for longer than `limit_ns` within
     /// the window. Stalls count together if they fill more than half of twice that time.
     pub fn explain<T>(&self, (from, to): (Nanos, Nanos), limit_ns: Nanos, result: Result<T>) -> Result<T> {
         result.map_err(|error| {
-            let stalls = self.within(from, to);
-            let bursts = stalls.iter().map(|stall| self.total(stall.end.saturating_sub(2 * limit_ns), stall.end));
-            let stall_ns = bursts.fold(self.worst(from, to), Nanos::max);
+            let stall_ns = self.worst(from, to).max(self.worst_burst(from, to, 2 * limit_ns));
             if stall_ns > limit_ns { error.context(Stalled { stall_ns, limit_ns }) } else { error }
         })
     }
