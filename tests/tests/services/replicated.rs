@@ -83,9 +83,17 @@ fn survive(site: &mut DatabaseSite, faults: &[Fault]) -> Result<()> {
     })
 }
 
-/// The agent pauses its audit of the contents for 50 times the audit's duration, which is seconds on a busy machine.
+fn status_contains(site: &DatabaseSite, node: usize, text: &str) -> Result<bool> {
+    Ok(site.run(node, "sleep 0.2; baton status --json || true")?.contains(text))
+}
+
 fn wait_for_status(site: &DatabaseSite, node: usize, text: &str) -> Result<()> {
-    wait::until(4 * TIMEOUT, text, || Ok(site.run(node, "sleep 0.2; baton status --json || true")?.contains(text)))
+    wait::until(TIMEOUT, text, || status_contains(site, node, text))
+}
+
+/// The agent pauses its audit of the contents for 50 times the audit's duration, which is seconds on a busy machine.
+fn wait_for_audit(site: &DatabaseSite, node: usize, text: &str) -> Result<()> {
+    wait::until(4 * TIMEOUT, text, || status_contains(site, node, text))
 }
 
 /// Leaves only a replica that lacks writes, and checks that the group waits.

@@ -110,7 +110,7 @@ fn postgresql_uses_the_monitor_password_and_reports_an_outdated_password_file() 
     let parameters = "monitor_user = \"postgres\"\nmonitor_password = \"other\"\nreplication_slot_name = \"pair\"";
     varied(Engine::PostgreSql, &Variation { commands, parameters, ..Variation::default() }, |site, primary| {
         site.run(primary, &format!(r#"{} -c "ALTER ROLE replicator PASSWORD 'second'""#, site.engine.client(VIP4)))?;
-        wait_for_status(site, primary, "could not reconnect")?;
+        wait_for_audit(site, primary, "could not reconnect")?;
         for node in 0..2 {
             site.run(node, "sed -i s/CHANGE-ME/second/ ~postgres/.pgpass")?;
         }
@@ -124,7 +124,7 @@ fn a_changed_password_reaches_a_mariadb_replica_without_any_host_name() -> Resul
     varied(Engine::MariaDb, &Variation { commands, ..Variation::default() }, |site, primary| {
         let before = [server_pid(site, 0)?, server_pid(site, 1)?];
         site.sql(primary, "ALTER USER replicator IDENTIFIED BY 'second'")?;
-        wait_for_status(site, primary, "could not reconnect")?;
+        wait_for_audit(site, primary, "could not reconnect")?;
         change_configuration(site, "s/CHANGE-ME/second/")?;
         site.sql(primary, "KILL USER replicator")?;
         audit(site)?;

@@ -23,7 +23,7 @@ fn postgresql_reports_unsafe_settings_and_unreplicated_state() -> Result<()> {
         expect_warning(site, primary, role, "`synchronous_commit` is off or local for batch")?;
 
         site.sql(primary, "SELECT pg_create_physical_replication_slot('backup'); CREATE DATABASE shop;\n\\c shop\nCREATE UNLOGGED TABLE carts ()")?;
-        wait_for_status(site, 1 - primary, "public.carts in shop")?;
+        wait_for_audit(site, 1 - primary, "public.carts in shop")?;
         wait_for_status(site, 1 - primary, "slots behind: backup")?;
         site.run(1 - primary, &format!("baton move {GROUP} --dry-run 2>&1 | grep 'empties the unlogged tables'"))
             .map(drop)
