@@ -294,7 +294,15 @@ impl Cluster {
         }
     }
 
+    /// Waits for as long as the voter makes progress, because a large backlog takes seconds of CPU time.
     pub async fn wait_applied(&self, id: u8, index: Index) {
-        wait("an entry is applied", || self.voter(id).quorum.state().1 >= index).await;
+        let applied = || self.voter(id).quorum.state().1;
+        loop {
+            let before = applied();
+            if before >= index {
+                return;
+            }
+            wait(&format!("voter {id} applies the entries from {before} to {index}"), || applied() > before).await;
+        }
     }
 }
