@@ -5,7 +5,7 @@ use baton_lab::{booted_site::TIMEOUT, wait};
 
 use super::Balancers;
 
-const ACL: &str = "/var/lib/haproxy/blocked.acl";
+pub(super) const ACL: &str = "/var/lib/haproxy/blocked.acl";
 
 impl Balancers {
     fn expect_codes(&self, expected: &[(&str, &str)]) -> Result<()> {
@@ -16,7 +16,7 @@ impl Balancers {
         Ok(())
     }
 
-    fn await_pattern(&self, node: &str, pattern: &str) -> Result<()> {
+    pub(super) fn await_pattern(&self, node: &str, pattern: &str) -> Result<()> {
         let is_listed = || Ok(self.api(node, &format!("show acl {ACL}")).is_ok_and(|list| list.contains(pattern)));
         wait::until(TIMEOUT, &format!("{pattern} on {node}"), is_listed)
     }

@@ -3,9 +3,12 @@
 use std::{os::unix::net::UnixStream, thread::sleep, time::Duration};
 
 use anyhow::{Result, ensure};
-use baton_lab::booted_site::client::request;
+use baton_lab::{
+    booted_site::{TIMEOUT, client::request},
+    wait,
+};
 
-use super::{Balancers, NGINX};
+use super::{Balancers, NGINX, changes::ACL};
 
 /// Returns a notify script that runs a command on each new owner, once `/run/armed` exists.
 pub(super) fn on_takeover(command: &str) -> String {
@@ -98,6 +101,54 @@ fn crashes_of_nginx_never_withhold_the_group_from_the_last_node() -> Result<()> 
         &Balancers::nginx("crashes-nginx", &format!("{NGINX}on_failure = 'move'"))?,
         "nginx",
     )
+}
+
+/// systemd reaps the processes while the agent is frozen, so only systemd knows how they have ended.
+#[test]
+fn a_crash_is_told_from_a_restart_even_if_the_agent_misses_it() -> Result<()> {
+    const CRASH: &str = "pkill -KILL -x haproxy";
+    const RESTART: &str = "systemctl restart --no-block haproxy";
+    let pair = Balancers::haproxy("missed", "")?;
+    let unit = "[Unit]\nStartLimitIntervalSec=0\n[Service]\n\
+                ExecStartPre=/bin/sh -c 'while [ -e /run/hold ]; do sleep 0.1; done'\n";
+    pair.members["lb2"].write("/etc/systemd/system/haproxy.service.d/hold.conf", 0o644, unit)?;
+    pair.run("lb2", "systemctl daemon-reload")?;
+    let show = "systemctl show -p SubState haproxy";
+    // Each restart follows a crash, which systemd has counted.
+    for (end, seen, crashes) in
+        [(CRASH, "start-pre", 1), (RESTART, "start-pre", 1), (CRASH, "running", 2), (RESTART, "running", 2)]
+    {
+        let pattern = format!("/{seen}-{}", pair.worker("lb2")?);
+        pair.api("lb2", &format!("add acl {ACL} {pattern}"))?;
+        pair.await_output("lb2", "baton resource changes web haproxy", &pattern)?;
+
+        pair.run("lb2", &format!("touch /run/hold; systemctl kill --kill-who=main -s STOP baton; {end}"))?;
+        pair.await_output("lb2", show, "start-pre")?;
+        if seen == "running" {
+            pair.run("lb2", "rm /run/hold")?;
+            pair.await_output("lb2", show, "running")?;
+        }
+        pair.run("lb2", "systemctl kill --kill-who=main -s CONT baton")?;
+        let log = if end == RESTART && seen == "start-pre" {
+            "journalctl -u baton | grep -q 'HAProxy is being restarted' && echo seen".to_owned()
+        } else {
+            format!("[ $(journalctl -u baton | grep -c 'HAProxy exited unexpectedly') = {crashes} ] && echo seen")
+        };
+        pair.await_output("lb2", &log, "seen")?;
+        pair.run("lb2", "rm -f /run/hold; baton group cleanup web || true")?;
+
+        // The owner's change shows that the new process has been synchronized.
+        pair.api("lb1", &format!("add acl {ACL} {pattern}-owner"))?;
+        pair.await_pattern("lb2", &format!("{pattern}-owner"))?;
+        let own = || Ok(pair.api("lb2", &format!("show acl {ACL}"))?.lines().any(|line| line.ends_with(&pattern)));
+        if end == CRASH {
+            wait::until(TIMEOUT, "the standby's change after a crash", own)?;
+        } else {
+            ensure!(!own()?, "{}\na restart in {seen} has kept the standby's change", pair.journals());
+        }
+        pair.await_health()?;
+    }
+    pair.expect("lb2", "journalctl -u baton | grep -c 'HAProxy exited unexpectedly'", 0, "2")
 }
 
 #[test]

@@ -304,6 +304,13 @@ impl Supervisor {
 
     fn adopt_successor(&self, before: &Running) -> bool {
         let Some(next) = launch::successor(&self.setup, before) else { return false };
+        // The crash is over, so a failover would only break the new connections.
+        if before.master.pending_exit() == Some(ExitReason::Unknown)
+            && next.unit.as_ref().is_some_and(|name| unit::intent(name, &before.master) == Intent::Recovery)
+        {
+            self.shared.changes.keep_for_next_worker.store(true, SeqCst);
+            error!(resource = self.setup.name, status = "systemd has restarted it", "HAProxy exited unexpectedly");
+        }
         self.shared.replace(before, next);
         true
     }

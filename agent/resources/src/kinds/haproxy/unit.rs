@@ -9,7 +9,11 @@ use std::{
 use tracing::{info, warn};
 
 use super::loading::LOAD_TIMEOUT;
-use crate::systemd::{CGROUP_ROOTS, SYSTEMCTL, bus::Bus, find_unit_cgroup};
+use crate::systemd::{
+    CGROUP_ROOTS, SYSTEMCTL,
+    bus::{Bus, UnitState},
+    find_unit_cgroup,
+};
 use baton_host::process::{self, Process};
 
 const JOURNALCTL: &str = "/usr/bin/journalctl";
@@ -41,12 +45,30 @@ pub fn of(master: &Process) -> Option<String> {
 /// What systemd is doing with a unit whose main process is ending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
-    /// It is bringing the unit up again, or has already done so.
+    /// It is bringing the unit up again on request, or has already done so.
     Restart,
+    /// It has started the unit again because of `Restart=`.
+    Recovery,
     /// The process has ended without an error.
     Stop,
     /// The unit has failed, or systemd does not reply.
     Unknown,
+}
+
+impl Intent {
+    /// `is_replaced` means that the unit is running with another main process.
+    fn of(state: &UnitState, is_replaced: bool) -> Self {
+        let has_new_run = is_replaced || state.has_begun_run();
+        if has_new_run && state.automatic_restarts > 0 {
+            Self::Recovery
+        } else if has_new_run || state.is_starting() {
+            Self::Restart
+        } else if !state.is_running() && state.result == "success" {
+            Self::Stop
+        } else {
+            Self::Unknown
+        }
+    }
 }
 
 pub fn intent(unit: &str, old: &Process) -> Intent {
@@ -56,13 +78,7 @@ pub fn intent(unit: &str, old: &Process) -> Intent {
     let Ok(state) = runtime.block_on(async { Bus::new(None, BUS_TIMEOUT).state(unit).await }) else {
         return Intent::Unknown;
     };
-    if state.is_starting() || (state.is_running() && old.has_exited() && main_process(unit).is_ok()) {
-        Intent::Restart
-    } else if !state.is_running() && state.result == "success" {
-        Intent::Stop
-    } else {
-        Intent::Unknown
-    }
+    Intent::of(&state, state.is_running() && old.has_exited() && main_process(unit).is_ok())
 }
 
 /// Restarts a unit, and logs a failure.
@@ -103,6 +119,34 @@ fn systemctl(verb: &str, unit: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crash_is_never_taken_for_a_stop_or_a_requested_restart() {
+        let unit = |active: &str, sub: &str, result: &str, automatic_restarts| UnitState {
+            active: active.to_owned(),
+            sub: sub.to_owned(),
+            result: result.to_owned(),
+            automatic_restarts,
+            ..UnitState::default()
+        };
+        let overtaken = |state| UnitState { has_started_meanwhile: true, ..state };
+        let restarting = |state| UnitState { job_starts: true, ..state };
+        for (state, expected) in [
+            (unit("activating", "auto-restart", "signal", 0), Intent::Unknown),
+            (overtaken(unit("activating", "auto-restart", "success", 1)), Intent::Recovery),
+            (overtaken(restarting(unit("deactivating", "final-sigterm", "success", 1))), Intent::Recovery),
+            (unit("activating", "start", "success", 1), Intent::Recovery),
+            (unit("active", "running", "success", 1), Intent::Recovery),
+            // An earlier crash is counted until the next start.
+            (unit("deactivating", "stop-sigterm", "success", 1), Intent::Stop),
+            (restarting(unit("deactivating", "stop-sigterm", "success", 1)), Intent::Restart),
+            (overtaken(unit("deactivating", "stop-sigterm", "success", 0)), Intent::Restart),
+            (unit("activating", "start", "success", 0), Intent::Restart),
+            (unit("active", "running", "success", 0), Intent::Restart),
+        ] {
+            assert_eq!(Intent::of(&state, state.is_running()), expected, "{state:?}");
+        }
+    }
 
     #[test]
     fn the_master_of_a_unit_is_the_one_whose_parent_is_outside() {

@@ -123,6 +123,9 @@ pub struct UnitState {
     pub result: String,
     /// The exit status of a service's main process.
     pub status: i32,
+    /// Whether a service was started again while its properties were read. `result` and `status` may then belong
+    /// to the new run.
+    pub has_started_meanwhile: bool,
     /// The cgroup of a service, such as "/system.slice/nginx.service".
     pub control_group: String,
     /// Whether the unit has a pending job. A unit that waits for a dependency is "inactive" until
@@ -142,7 +145,16 @@ impl UnitState {
 
     /// Returns whether the unit is on its way up, other than in the pause after a crash.
     pub fn is_starting(&self) -> bool {
-        !self.is_running() && !self.sub.contains("auto-restart") && (self.job_starts || self.active == "activating")
+        !self.is_running() && !self.awaits_restart() && (self.job_starts || self.active == "activating")
+    }
+
+    /// Returns whether a new run has begun that was not yet active. `automatic_restarts` then tells who has begun it.
+    pub fn has_begun_run(&self) -> bool {
+        self.has_started_meanwhile || (self.active == "activating" && !self.awaits_restart())
+    }
+
+    fn awaits_restart(&self) -> bool {
+        self.sub.contains("auto-restart")
     }
 
     /// Returns whether the unit is stopped and has no pending job.
@@ -389,6 +401,10 @@ async fn read_state(connection: &Connection, path: &OwnedObjectPath, name: &str)
         state.result = service.result().await?;
         state.status = service.exec_main_status().await?;
         state.control_group = service.control_group().await?;
+        // A start resets the result. The counter comes last, so that it includes that start.
+        let invocation = unit.invocation_id().await?;
+        // The ID is empty if systemd has unloaded the stopped unit.
+        state.has_started_meanwhile = !invocation.is_empty() && invocation != state.invocation;
         // systemd has this property since version 235.
         state.automatic_restarts = service.n_restarts().await.unwrap_or(0);
     }

@@ -134,6 +134,29 @@ fn kill(pid: u32, signal: Signal) {
 const SLEEPER: &str = "[Unit]\nDefaultDependencies=no\n[Service]\nType=exec\nExecStart=/bin/sleep 600\n[Install]\nWantedBy=basic.target\n";
 
 #[test]
+fn a_restart_between_two_properties_does_not_hide_a_failure() {
+    let machine = Machine::boot("overtaken");
+    let unit = "[Unit]\nDefaultDependencies=no\nStartLimitIntervalSec=0\n\
+                [Service]\nType=notify\nExecStart=/bin/sh -c 'sleep 0.05; false'\nRestart=always\nRestartSec=20ms\n";
+    machine.units(&[("fails.service", unit)]);
+    machine.ctl(&["start", "--no-block", "fails.service"]);
+    let socket = machine.root().join("run/dbus/system_bus_socket");
+    let bus = bus::Bus::new(Some(format!("unix:path={}", socket.display())), bus::REPLY_TIMEOUT);
+    let deadline = Instant::now() + 4 * TIMEOUT;
+    block_on(async {
+        let mut overtaken = 0;
+        while overtaken < 3 {
+            assert!(Instant::now() < deadline, "no restart has overtaken a query");
+            let state = bus.state("fails.service").await.unwrap();
+            if state.sub.contains("auto-restart") && state.result == "success" {
+                assert!(state.has_begun_run() && state.automatic_restarts > 0, "{state:?}");
+                overtaken += 1;
+            }
+        }
+    });
+}
+
+#[test]
 fn units_are_started_watched_adopted_and_stopped() {
     let machine = Machine::boot("units");
     machine.units(&[
