@@ -185,6 +185,8 @@ fn a_replaced_node_loads_the_managed_files_after_the_cutover_that_it_has_missed(
     site.run("lb2", &format!("systemctl stop baton; {start}"))?;
     replace_lb2(&site)?;
     site.await_output("lb1", page, "managed")?;
+    // The command holds the port for joining until it ends.
+    site.await_inviter("finished")?;
 
     // The managed file is invalid until the operator has copied another one.
     site.run("lb2", &format!("systemctl stop baton; rm /etc/haproxy/denied; {start}"))?;
