@@ -1,6 +1,6 @@
 //! Runtime changes and new files, as clients see them after a move or a crash.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use baton_lab::{booted_site::TIMEOUT, wait};
 
 use super::Balancers;
@@ -14,6 +14,11 @@ impl Balancers {
             ensure!(response.ends_with(code), "{}\n{path} should give {code}: {response}", self.journals());
         }
         Ok(())
+    }
+
+    pub(super) fn await_code(&self, path: &str, code: &str) -> Result<()> {
+        wait::until(TIMEOUT, &format!("{code} for {path}"), || Ok(self.https(path)?.ends_with(code)))
+            .with_context(|| self.journals())
     }
 
     pub(super) fn await_pattern(&self, node: &str, pattern: &str) -> Result<()> {

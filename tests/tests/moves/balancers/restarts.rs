@@ -3,10 +3,7 @@
 use std::{os::unix::net::UnixStream, thread::sleep, time::Duration};
 
 use anyhow::{Result, ensure};
-use baton_lab::{
-    booted_site::{TIMEOUT, client::request},
-    wait,
-};
+use baton_lab::booted_site::client::request;
 
 use super::{Balancers, NGINX, changes::ACL};
 
@@ -103,32 +100,44 @@ fn crashes_of_nginx_never_withhold_the_group_from_the_last_node() -> Result<()> 
     )
 }
 
-/// systemd reaps the processes while the agent is frozen, so only systemd knows how they have ended.
-#[test]
-fn a_crash_is_told_from_a_restart_even_if_the_agent_misses_it() -> Result<()> {
-    const CRASH: &str = "pkill -KILL -x haproxy";
-    const RESTART: &str = "systemctl restart --no-block haproxy";
-    let pair = Balancers::haproxy("missed", "")?;
+const CRASH: &str = "pkill -KILL -x haproxy";
+const RESTART: &str = "systemctl restart --no-block haproxy";
+
+/// Keeps the next HAProxy from starting while `/run/hold` exists.
+fn install_hold(pair: &Balancers, node: &str) -> Result<()> {
     let unit = "[Unit]\nStartLimitIntervalSec=0\n[Service]\n\
                 ExecStartPre=/bin/sh -c 'while [ -e /run/hold ]; do sleep 0.1; done'\n";
-    pair.members["lb2"].write("/etc/systemd/system/haproxy.service.d/hold.conf", 0o644, unit)?;
-    pair.run("lb2", "systemctl daemon-reload")?;
+    pair.members[node].write("/etc/systemd/system/haproxy.service.d/hold.conf", 0o644, unit)?;
+    pair.run(node, "systemctl daemon-reload").map(drop)
+}
+
+/// Blocks a new path at runtime and returns it, after ending HAProxy with the command `end`. The agent is frozen
+/// until the unit has the state `seen`, so only systemd knows how the processes have ended.
+fn end_unobserved(pair: &Balancers, node: &str, end: &str, seen: &str) -> Result<String> {
+    let path = format!("/{seen}-{}", pair.worker(node)?);
+    pair.api(node, &format!("add acl {ACL} {path}"))?;
+    pair.await_output(node, "baton resource changes web haproxy", &path)?;
+
     let show = "systemctl show -p SubState haproxy";
+    pair.run(node, &format!("touch /run/hold; systemctl kill --kill-who=main -s STOP baton; {end}"))?;
+    pair.await_output(node, show, "start-pre")?;
+    if seen == "running" {
+        pair.run(node, "rm /run/hold")?;
+        pair.await_output(node, show, "running")?;
+    }
+    pair.run(node, "systemctl kill --kill-who=main -s CONT baton")?;
+    Ok(path)
+}
+
+#[test]
+fn a_crash_is_told_from_a_restart_even_if_the_agent_misses_it() -> Result<()> {
+    let pair = Balancers::haproxy("missed", "")?;
+    install_hold(&pair, "lb2")?;
     // Each restart follows a crash, which systemd has counted.
     for (end, seen, crashes) in
         [(CRASH, "start-pre", 1), (RESTART, "start-pre", 1), (CRASH, "running", 2), (RESTART, "running", 2)]
     {
-        let pattern = format!("/{seen}-{}", pair.worker("lb2")?);
-        pair.api("lb2", &format!("add acl {ACL} {pattern}"))?;
-        pair.await_output("lb2", "baton resource changes web haproxy", &pattern)?;
-
-        pair.run("lb2", &format!("touch /run/hold; systemctl kill --kill-who=main -s STOP baton; {end}"))?;
-        pair.await_output("lb2", show, "start-pre")?;
-        if seen == "running" {
-            pair.run("lb2", "rm /run/hold")?;
-            pair.await_output("lb2", show, "running")?;
-        }
-        pair.run("lb2", "systemctl kill --kill-who=main -s CONT baton")?;
+        let path = end_unobserved(&pair, "lb2", end, seen)?;
         let log = if end == RESTART && seen == "start-pre" {
             "journalctl -u baton | grep -q 'HAProxy is being restarted' && echo seen".to_owned()
         } else {
@@ -138,17 +147,55 @@ fn a_crash_is_told_from_a_restart_even_if_the_agent_misses_it() -> Result<()> {
         pair.run("lb2", "rm -f /run/hold; baton group cleanup web || true")?;
 
         // The owner's change shows that the new process has been synchronized.
-        pair.api("lb1", &format!("add acl {ACL} {pattern}-owner"))?;
-        pair.await_pattern("lb2", &format!("{pattern}-owner"))?;
-        let own = || Ok(pair.api("lb2", &format!("show acl {ACL}"))?.lines().any(|line| line.ends_with(&pattern)));
-        if end == CRASH {
-            wait::until(TIMEOUT, "the standby's change after a crash", own)?;
-        } else {
-            ensure!(!own()?, "{}\na restart in {seen} has kept the standby's change", pair.journals());
-        }
+        let from_owner = format!("{path}-owner");
+        pair.api("lb1", &format!("add acl {ACL} {from_owner}"))?;
+        pair.await_pattern("lb2", &from_owner)?;
+        pair.await_health()?;
+        pair.run("lb1", "baton move web lb2 --no-drain")?;
+        pair.await_code(&path, if end == CRASH { "403" } else { "200" })?;
+        pair.await_code(&from_owner, "403")?;
+        pair.run("lb2", "baton move web lb1 --no-drain")?;
         pair.await_health()?;
     }
     pair.expect("lb2", "journalctl -u baton | grep -c 'HAProxy exited unexpectedly'", 0, "2")
+}
+
+#[test]
+fn an_owner_that_misses_a_crash_keeps_its_changes_and_leaves_only_if_haproxy_is_down() -> Result<()> {
+    let pair = Balancers::haproxy("missed-owner", "")?;
+    install_hold(&pair, "lb1")?;
+    // The lease outlasts the time for which the agent is frozen.
+    pair.edit(r#"sed -i "s/^lease = .*/lease = \"10s\"/""#)?;
+    pair.await_health()?;
+
+    let epoch = pair.epoch()?;
+    for (end, code) in [(CRASH, "403"), (RESTART, "200")] {
+        let path = end_unobserved(&pair, "lb1", end, "running")?;
+        // The standby gets this change only after the agent has adopted the new process.
+        pair.api("lb1", &format!("add acl {ACL} {path}-later"))?;
+        pair.await_pattern("lb2", &format!("{path}-later"))?;
+        pair.await_code(&path, code)?;
+        pair.await_service("lb1")?;
+        pair.await_health()?;
+        pair.expect_epoch(epoch)?;
+    }
+
+    for end in [RESTART, CRASH] {
+        let path = end_unobserved(&pair, "lb1", end, "start-pre")?;
+        pair.await_service("lb2")?;
+        pair.run("lb1", "rm /run/hold")?;
+        if end == CRASH {
+            pair.await_output("lb2", "baton move web lb1 --dry-run --force", "has recently failed")?;
+            pair.run("lb2", "baton group cleanup web")?;
+        }
+        pair.await_health()?;
+        pair.leave("lb2", "baton move web lb1 --no-drain", "web is running on lb1")?;
+        if end == CRASH {
+            pair.await_code(&path, "403")?;
+        }
+        pair.await_health()?;
+    }
+    Ok(())
 }
 
 #[test]
