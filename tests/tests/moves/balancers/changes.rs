@@ -1,6 +1,6 @@
 //! Runtime changes and new files, as clients see them after a move or a crash.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use baton_lab::{booted_site::TIMEOUT, wait};
 
 use super::Balancers;
@@ -8,17 +8,12 @@ use super::Balancers;
 pub(super) const ACL: &str = "/var/lib/haproxy/blocked.acl";
 
 impl Balancers {
-    fn expect_codes(&self, expected: &[(&str, &str)]) -> Result<()> {
+    pub(super) fn expect_codes(&self, expected: &[(&str, &str)]) -> Result<()> {
         for (path, code) in expected {
             let response = self.https(path)?;
             ensure!(response.ends_with(code), "{}\n{path} should give {code}: {response}", self.journals());
         }
         Ok(())
-    }
-
-    pub(super) fn await_code(&self, path: &str, code: &str) -> Result<()> {
-        wait::until(TIMEOUT, &format!("{code} for {path}"), || Ok(self.https(path)?.ends_with(code)))
-            .with_context(|| self.journals())
     }
 
     pub(super) fn await_pattern(&self, node: &str, pattern: &str) -> Result<()> {

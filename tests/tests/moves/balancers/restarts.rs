@@ -152,8 +152,7 @@ fn a_crash_is_told_from_a_restart_even_if_the_agent_misses_it() -> Result<()> {
         pair.await_pattern("lb2", &from_owner)?;
         pair.await_health()?;
         pair.run("lb1", "baton move web lb2 --no-drain")?;
-        pair.await_code(&path, if end == CRASH { "403" } else { "200" })?;
-        pair.await_code(&from_owner, "403")?;
+        pair.expect_codes(&[(&path, if end == CRASH { "403" } else { "200" }), (&from_owner, "403")])?;
         pair.run("lb2", "baton move web lb1 --no-drain")?;
         pair.await_health()?;
     }
@@ -174,7 +173,7 @@ fn an_owner_that_misses_a_crash_keeps_its_changes_and_leaves_only_if_haproxy_is_
         // The standby gets this change only after the agent has adopted the new process.
         pair.api("lb1", &format!("add acl {ACL} {path}-later"))?;
         pair.await_pattern("lb2", &format!("{path}-later"))?;
-        pair.await_code(&path, code)?;
+        pair.expect_codes(&[(&path, code)])?;
         pair.await_service("lb1")?;
         pair.await_health()?;
         pair.expect_epoch(epoch)?;
@@ -191,7 +190,7 @@ fn an_owner_that_misses_a_crash_keeps_its_changes_and_leaves_only_if_haproxy_is_
         pair.await_health()?;
         pair.leave("lb2", "baton move web lb1 --no-drain", "web is running on lb1")?;
         if end == CRASH {
-            pair.await_code(&path, "403")?;
+            pair.expect_codes(&[(&path, "403")])?;
         }
         pair.await_health()?;
     }
