@@ -112,6 +112,12 @@ fn rivals_with_the_longest_lease_reunite_despite_a_reload() {
     assert_eq!(run_once(43_004_483, &Options::default(), false).violation, None);
 }
 
+/// The partner's last heartbeat is from before the arbiter's removal, so this node does not take over.
+#[test]
+fn a_partner_that_cannot_be_told_from_a_dead_one_may_be_reported_as_down() {
+    assert_eq!(run_once(7_764_191, &Options::default(), false).violation, None);
+}
+
 #[test]
 fn a_node_that_is_cut_off_during_an_extension_does_not_call_its_partners_group_down() {
     assert_eq!(run_once(43_008_635, &Options::default(), false).violation, None);

@@ -20,6 +20,8 @@ pub(super) struct Risks {
     could_extend_at: [Option<Instant>; 2],
     /// When each node last had the right to rest.
     rested_at: [Option<Instant>; 2],
+    /// Whether both nodes reach the target, but not each other.
+    is_separated: bool,
     excused_until: Instant,
 }
 
@@ -37,7 +39,8 @@ impl World {
         let Some(risks) = self.network_pair.as_mut().map(|pair| &mut pair.risks) else { return };
         risks.rested_at = rested_at;
 
-        let mut is_at_risk = is_connected == [true; 2] && !passes_heartbeats && !passes_beacons;
+        risks.is_separated = is_connected == [true; 2] && !passes_heartbeats && !passes_beacons;
+        let mut is_at_risk = risks.is_separated;
         for (at, could_extend_at) in risks.could_extend_at.iter_mut().enumerate() {
             if is_connected[at] && lacks_acknowledgments[at] {
                 *could_extend_at = Some(self.now);
@@ -58,6 +61,11 @@ impl World {
         let rest =
             if rested_at.is_some_and(|at| self.now < at + notice) { rest_time(self.timing.interval_ns) } else { 0 };
         machine.local(self.now) >= kernel.newest_acknowledged(other(machine.id)) + notice + rest
+    }
+
+    /// Whether each node of a network pair sees exactly what it would see if the other were dead.
+    pub fn is_pair_separated(&self) -> bool {
+        self.network_pair.as_ref().is_some_and(|pair| pair.risks.is_separated)
     }
 
     pub fn has_been_at_named_risk(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use baton_cluster::{
     entry::Cause,
-    ids::{Epoch, MILLISECOND},
+    ids::{Epoch, MILLISECOND, VoterId},
     service::{Downtime, Outage, Service},
     time::nanos,
 };
@@ -48,6 +48,7 @@ impl World {
             let experience = self.services.clients[slot].present();
             let is_wrong = match experience {
                 Experience::Served if verdict == Service::Unreachable => !self.is_owner_restarting(agent, slot),
+                Experience::Served if verdict == Service::Down && self.is_owner_hidden(agent, slot) => false,
                 Experience::Served if verdict == Service::Down && self.is_owner_restarting(agent, slot) => {
                     // Its last report may be about an outage that the restart helper has ended.
                     let restart = self.now.saturating_sub(RESTART_TIME_MAX)..self.now;
@@ -74,11 +75,19 @@ impl World {
 
     /// Whether the group's owner is another member, which cannot withdraw its last finding before its agent has started.
     fn is_owner_restarting(&self, agent: &Agent, slot: usize) -> bool {
-        let core = agent.node.core();
-        let owner = core.state().groups.get(&self.group_ids[slot]).and_then(|group| group.owner);
-        owner.filter(|owner| *owner != core.settings().me).is_some_and(|owner| {
+        self.other_owner(agent, slot).is_some_and(|owner| {
             self.machines[Self::position(owner)].agent.as_ref().is_none_or(|agent| !agent.node.core().is_started())
         })
+    }
+
+    /// Whether the group's owner is the other node of a pair, and cannot be told from a dead one.
+    fn is_owner_hidden(&self, agent: &Agent, slot: usize) -> bool {
+        self.is_pair_separated() && self.other_owner(agent, slot).is_some()
+    }
+
+    fn other_owner(&self, agent: &Agent, slot: usize) -> Option<VoterId> {
+        let core = agent.node.core();
+        core.state().groups.get(&self.group_ids[slot])?.owner.filter(|owner| *owner != core.settings().me)
     }
 
     /// Whether a member knows the group's owner and its fence, and the network is holding up no report for it.
