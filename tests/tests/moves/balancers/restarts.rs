@@ -30,6 +30,8 @@ fn assert_restarts_cost_nothing(pair: &Balancers, unit: &str) -> Result<()> {
         pair.run_on_nodes(&format!("systemctl reset-failed {unit}; systemctl restart {unit}"))?;
         pair.await_service("lb1")?;
         pair.await_health()?;
+        // A check probes every second. Without a success in between, it could meet three restarts in a row.
+        sleep(Duration::from_millis(1_500));
     }
     pair.expect_epoch(epoch)?;
     pair.expect("lb1", "baton events | grep -c ' failed'", 1, "0")
