@@ -33,6 +33,7 @@ use crate::{
 const IDLE_TIME: Duration = Duration::from_secs(6);
 /// Longer than a failover takes, and shorter than the grace period and than keepalived's timeout.
 const PAUSE: Duration = Duration::from_millis(1_500);
+/// The same for Baton's longer lease in guests. keepalived may time out after 2.45 s, which is too close.
 const GUEST_PAUSE: Duration = Duration::from_millis(2_400);
 /// This only ends a step that would never succeed. A drain outlasts a container's last packet by 30 s.
 const TIMEOUT: Duration = Duration::from_secs(45);
@@ -227,7 +228,7 @@ impl Exercise {
         if self.scene.lab.spec.guests {
             self.scene.pause(owner)?;
             open.iter_mut().try_for_each(Connection::send)?;
-            thread::sleep(GUEST_PAUSE);
+            thread::sleep(if self.product == Product::Keepalived { PAUSE } else { GUEST_PAUSE });
             self.scene.system.resume(owner)?;
         } else {
             let lab = &self.scene.lab;
