@@ -114,7 +114,7 @@ fn rivals_with_the_longest_lease_reunite_despite_a_reload() {
 
 /// The partner's last heartbeat is from before the arbiter's removal, so this node does not take over.
 #[test]
-fn a_partner_that_cannot_be_told_from_a_dead_one_may_be_reported_as_down() {
+fn a_partner_that_appears_dead_may_be_reported_as_down() {
     assert_eq!(run_once(7_764_191, &Options::default(), false).violation, None);
 }
 

@@ -80,7 +80,7 @@ impl World {
         })
     }
 
-    /// Whether the group's owner is the other node of a pair, and cannot be told from a dead one.
+    /// Whether the group's owner is the other node of a pair, and is indistinguishable from a dead node.
     fn is_owner_hidden(&self, agent: &Agent, slot: usize) -> bool {
         self.is_pair_separated() && self.other_owner(agent, slot).is_some()
     }
