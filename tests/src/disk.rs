@@ -17,7 +17,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use rustix::{
-    fs::{Mode, OFlags, major, minor, open},
+    fs::{MemfdFlags, Mode, OFlags, major, memfd_create, minor, open},
     mount::MountFlags,
 };
 
@@ -46,17 +46,17 @@ pub struct Disk {
 }
 
 impl Disk {
-    /// Creates a disk and formats it with `mkfs.<fs_type>`.
+    /// Creates a disk and formats it with `mkfs.<fs_type>`. Its image is in memory, so that it is slow only
+    /// when a test makes it so, and a killed run leaves nothing behind.
     pub fn new(fs_type: &str, bytes: u64) -> Result<Self> {
-        let image = tempfile::NamedTempFile::new()?;
-        image.as_file().set_len(bytes)?;
-        run(Command::new(format!("mkfs.{fs_type}")).arg("-q").arg(image.path()))?;
-        let device = run(Command::new("losetup").args(["--find", "--show"]).arg(image.path()))?;
+        let image = File::from(memfd_create("baton-disk", MemfdFlags::CLOEXEC)?);
+        image.set_len(bytes)?;
+        let path = format!("/proc/{}/fd/{}", std::process::id(), image.as_raw_fd());
+        run(Command::new(format!("mkfs.{fs_type}")).args(["-q", &path]))?;
+        let device = run(Command::new("losetup").args(["--find", "--show", &path]))?;
         let device = PathBuf::from(device.trim());
         let held = File::open(&device)?;
         run(Command::new("losetup").arg("--detach").arg(&device))?;
-        // Unlink the backing file now, so that a killed run does not leave it behind.
-        image.close()?;
         Ok(Self { device, _held: held })
     }
 

@@ -19,13 +19,13 @@ use std::{
 
 use anyhow::{Context, Result};
 use rustix::{
-    mount::{UnmountFlags, unmount},
+    mount::{MountFlags, UnmountFlags, mount, unmount},
     process::{Pid, Signal, getpid, kill_process, kill_process_group},
 };
 
 use crate::disk;
 
-/// The parent of all lab directories. It is on a tmpfs, and is short enough for Unix socket paths.
+/// The parent of all lab directories. It is short enough for Unix socket paths.
 const ROOT: &str = "/run/baton-lab";
 /// The file that lists a lab's child processes, with one `pid start-time` pair per line.
 const CHILDREN: &str = "children";
@@ -44,7 +44,18 @@ pub struct LabDir {
 impl LabDir {
     /// Removes the labs of dead processes and creates a new directory. The first call also installs
     /// handlers that clean up on SIGINT, SIGTERM and SIGHUP.
+    ///
+    /// A test's directory is in memory, because a write that is slow on the test machine's disk is a
+    /// fault that the test has not injected. Benchmarks and the demo use the filesystem of `/run`.
     pub fn new(name: &str) -> Result<Self> {
+        let dir = Self::create(name)?;
+        if std::env::var_os("NEXTEST").is_some() && !is_kept() {
+            dir.mount_tmpfs()?;
+        }
+        Ok(dir)
+    }
+
+    fn create(name: &str) -> Result<Self> {
         clean_up_on_signals();
         reap();
         let pid = std::process::id();
@@ -55,6 +66,11 @@ impl LabDir {
             .with_context(|| format!("cannot create the lab's directory {}; the lab needs root", path.display()))?;
         live().push(path.clone());
         Ok(Self { path })
+    }
+
+    fn mount_tmpfs(&self) -> Result<()> {
+        mount("tmpfs", &self.path, "tmpfs", MountFlags::empty(), Some(c"mode=755"))
+            .with_context(|| format!("cannot mount a tmpfs on the lab's directory {}", self.path.display()))
     }
 
     pub fn path(&self) -> &Path {
@@ -83,12 +99,15 @@ impl LabDir {
 
 impl Drop for LabDir {
     fn drop(&mut self) {
-        // BATON_LAB_KEEP preserves the logs. Mounts and processes are always removed.
-        let keep = std::env::var_os("BATON_LAB_KEEP").is_some();
         let mut live = live();
         live.retain(|p| *p != self.path);
-        tear_down(&self.path, keep);
+        tear_down(&self.path, is_kept());
     }
+}
+
+/// Returns whether a lab's files outlive it. Its mounts and processes are always removed.
+fn is_kept() -> bool {
+    std::env::var_os("BATON_LAB_KEEP").is_some()
 }
 
 fn live() -> MutexGuard<'static, Vec<PathBuf>> {
@@ -123,7 +142,9 @@ fn tear_down(path: &Path, keep: bool) {
     kill_namespace_processes(path);
     // Unmount in reverse order. Retry busy mounts, because a killed process takes a moment to exit.
     for _ in 0..50 {
-        let mounts = mounts_below(path);
+        let mut mounts = mounts_below(path);
+        // This process may still have files open in the directory itself, so that mount is detached.
+        mounts.retain(|mount| mount != path);
         if mounts.is_empty() {
             break;
         }
@@ -287,4 +308,20 @@ fn clean_up_on_signals() {
             }
         }
     });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_directory_in_memory_is_removed_although_a_file_is_open() {
+        let dir = LabDir::create("memory-test").unwrap();
+        dir.mount_tmpfs().unwrap();
+        let path = dir.path().to_owned();
+        let file = fs::File::create(path.join("log")).unwrap();
+        assert_ne!(file.metadata().unwrap().dev(), fs::metadata(ROOT).unwrap().dev());
+        tear_down(&path, false);
+        assert!(!path.exists() && mounts_below(&path).is_empty());
+    }
 }
