@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
+use baton_host::realtime::HEARTBEAT_PRIORITY;
 
 use super::{Trait, gateway};
 use crate::{
@@ -15,6 +16,10 @@ use crate::{
 pub(super) const LOSE_PORT: &str =
     "/usr/bin/ip -n switch link set to-$(cat /sys/class/net/*/bonding/active_slave) down";
 const OVS_SCHEMA: &str = "/usr/share/openvswitch/vswitch.ovsschema";
+
+/// The real-time priority of the threads that deliver packets. On a slow emulated CPU, the agent's real-time
+/// threads would otherwise starve them, and the lost heartbeats would give the agent even more work.
+const PACKET_PRIORITY: i32 = HEARTBEAT_PRIORITY + 10;
 
 /// Frees the name and the addresses of the client card for an interface above it.
 const RELEASE_CARD: &str = "ip address flush dev front0
@@ -59,8 +64,10 @@ pub(super) fn add_vlan_links(lab: &mut Lab) {
 pub(super) fn cluster(lab: &Lab, baton: Baton, software: Software<'_>) -> Result<Cluster> {
     let mut image = Image::new(software.kernel, software.init)?;
     image.modules(&["crc32c_generic", "ext4", "e1000e", "vmxnet3", "8021q", "bonding", "bridge", "veth", "vrf"]);
+    image.program("chrt")?;
     // The shell has a built-in `ip` with fewer features.
     let mut script = String::from("ip() { /usr/bin/ip \"$@\"; }\nID=${NODE#lb}\nmkdir -p /var/run\n");
+    script += &format!("chrt --fifo --pid {PACKET_PRIORITY} $(pidof ksoftirqd/0)\n");
     for one in &lab.spec.traits {
         script += &match one {
             Trait::Vlan => {
@@ -86,7 +93,8 @@ pub(super) fn cluster(lab: &Lab, baton: Baton, software: Software<'_>) -> Result
 }
 
 fn add_open_vswitch(image: &mut Image) -> Result<String> {
-    image.modules(&["openvswitch"]).file(OVS_SCHEMA, Path::new(OVS_SCHEMA), 0o644);
+    // Open vSwitch loads connection tracking, which the agent then reads through netlink.
+    image.modules(&["openvswitch", "nf_conntrack_netlink"]).file(OVS_SCHEMA, Path::new(OVS_SCHEMA), 0o644);
     for program in ["ovsdb-tool", "ovsdb-server", "ovs-vswitchd", "ovs-vsctl"] {
         image.program(program)?;
     }
@@ -97,7 +105,7 @@ fn add_open_vswitch(image: &mut Image) -> Result<String> {
         ovs-vsctl --no-wait init
         # During the first 10 s after a boot, version 3.1 starts no thread for packets.
         sleep 10
-        ovs-vswitchd --detach
+        chrt --fifo {PACKET_PRIORITY} ovs-vswitchd --detach
         ovs-vsctl add-br front0 -- set bridge front0 other-config:hwaddr=02:00:00:00:00:0$ID -- add-port front0 card\n"
     ))
 }
