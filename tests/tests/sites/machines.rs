@@ -46,8 +46,10 @@ fn a_container_is_healthy_says_what_it_lacks_and_falls_silent_when_its_agent_is_
         let dir = exercise.scene.lab.dir().path();
         let mut outputs =
             vec![fs::read_to_string(dir.join("init.log"))?, fs::read_to_string(dir.join("join-lb2.log"))?];
-        // This command has all privileges, and must report those of the agent.
-        outputs.push(exercise.command(owner, &["doctor", "--seconds", "0"])?);
+        // This command has all privileges, and must report those of the agent. It fails, because the data is in memory.
+        let lab = &exercise.scene.lab;
+        let doctor = Baton::build_command(lab, &lab.nodes[owner], &["doctor", "--seconds", "0"])?.output()?;
+        outputs.push(String::from_utf8(doctor.stdout)?);
         for output in outputs {
             ensure!(output.contains("no connection draining") && output.contains("no real-time priority"), "{output}");
         }
