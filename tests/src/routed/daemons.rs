@@ -62,21 +62,30 @@ pub(super) fn router_configuration(daemon: Daemon, own_as: u32, neighbors: &[Nei
     let sessions = neighbors.iter().flat_map(|n| [(n, 0, "ipv4"), (n, 1, "ipv6")]);
     let sessions = sessions.map(|(Neighbor { local, remote, number, bfd }, at, family)| {
         let (local, remote) = (&local[at], &remote[at]);
-let reflector = match daemon {
-_ if *number != own_as => String::new(),
-Daemon::Bird => "direct; rr client; ".to_owned(),
-Daemon::Frr => format!("  neighbor {remote} route-reflector-client\n  neighbor {remote} next-hop-self force\n"),
-};
+        let reflector = match daemon {
+            _ if *number != own_as => String::new(),
+            Daemon::Bird => "direct; rr client; ".to_owned(),
+            Daemon::Frr => {
+                format!("  neighbor {remote} route-reflector-client\n  neighbor {remote} next-hop-self force\n")
+            }
+        };
+        // If both ends connect at once, BIRD drops the routes that it has kept for a graceful restart.
+        let passive = if local < remote { "passive; " } else { "" };
         match daemon {
             Daemon::Bird => format!(
-                "protocol bgp {{ local {local} as {own_as}; neighbor {remote} as {number}; bfd {}; error wait time 1, 1; \
-                 connect delay time 1; connect retry time 1; {reflector}{family} {{ import all; export all; next hop self; }}; }}\n",
+                "protocol bgp {{ local {local} as {own_as}; neighbor {remote} as {number}; bfd {}; {passive}\
+                 error wait time 1, 1; connect delay time 1; connect retry time 1; \
+                 {reflector}{family} {{ import all; export all; next hop self; }}; }}\n",
                 if *bfd { "on" } else { "off" }
             ),
             Daemon::Frr => format!(
                 " neighbor {remote} remote-as {number}\n neighbor {remote} timers connect 1\n{} \
                  address-family {family} unicast\n  neighbor {remote} activate\n{reflector} exit-address-family\n",
-                if *bfd { format!(" neighbor {remote} bfd\n neighbor {remote} bfd profile fast\n") } else { String::new() }
+                if *bfd {
+                    format!(" neighbor {remote} bfd\n neighbor {remote} bfd profile fast\n")
+                } else {
+                    String::new()
+                }
             ),
         }
     });
