@@ -69,7 +69,7 @@ pub(super) fn router_configuration(daemon: Daemon, own_as: u32, neighbors: &[Nei
                 format!("  neighbor {remote} route-reflector-client\n  neighbor {remote} next-hop-self force\n")
             }
         };
-        // If both ends connect at once, BIRD drops the routes that it has kept for a graceful restart.
+        // If both ends connect simultaneously, BIRD drops the routes that it has kept for a graceful restart.
         let passive = if local < remote { "passive; " } else { "" };
         match daemon {
             Daemon::Bird => format!(
